@@ -175,7 +175,7 @@ fn branch_floor(branch: Branch) -> u64 {
         Branch::QueueFull => 130_000,
         Branch::LeasedClusterRead => 7_000,
         Branch::MoveFails | Branch::BatchSplits => 30,
-        Branch::JsonPiecesEdited => 230,
+        Branch::JsonPiecesEdited | Branch::StringPiecesWritten => 230,
         Branch::LockRefused => 250,
         Branch::DecisionRepeated | Branch::InvalidationsOverflow => 900,
         Branch::CallIsExclusive | Branch::FeedCongested | Branch::FollowerRefuses => 1_100,

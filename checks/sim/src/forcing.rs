@@ -78,6 +78,7 @@ impl Forcing {
                 | Branch::QueueFull
                 | Branch::LeasedClusterRead
                 | Branch::JsonPiecesEdited
+                | Branch::StringPiecesWritten
                 | Branch::GrowthPostponed
                 | Branch::GrowthRefused => continue,
                 _ => (25, [50, 300]),

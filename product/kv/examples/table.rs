@@ -16,10 +16,10 @@ fn main() -> std::io::Result<()> {
     let mut table = Keyspace::new(1);
     let slot = slot_of(b"cart:7");
     table.set(slot, b"cart:7", b"two apples", None);
-    let found = table.get(slot, b"cart:7", 0).map(|found| found.value.to_vec());
+    let found = table.short_string(slot, b"cart:7", 0).map(|value| value.to_vec());
     writeln!(out, "get: {:?}", found.as_deref().map(String::from_utf8_lossy))?;
     writeln!(out, "removed: {}", table.remove(slot, b"cart:7", 0))?;
-    writeln!(out, "get: {:?}", table.get(slot, b"cart:7", 0))?;
+    writeln!(out, "get: {:?}", table.short_string(slot, b"cart:7", 0))?;
 
     let mut machine = Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))]);
     let origin = Origin { node: 1, incarnation: 1, nonce: 42, lane: 0 };

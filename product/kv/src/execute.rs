@@ -9,7 +9,7 @@
 //!
 //! | path | taken if | also records |
 //! |---|---|---|
-//! | `write_hashed` itself | a plain `SET`, and nothing is recorded | nothing |
+//! | `write_hashed` itself | a plain `SET` of a short string, and nothing is recorded | nothing |
 //! | `write_without_events` | any other command, and nothing is recorded | nothing |
 //! | `write_recorded` | there are listeners or readers, or the shard has metadata | keyspace events; effects |
 //!
@@ -33,6 +33,7 @@ pub(crate) mod options;
 pub(crate) mod pages;
 pub(crate) mod random;
 pub mod read_batch;
+pub(crate) mod strings;
 pub(crate) mod timeout;
 pub mod transaction_commands;
 
@@ -60,6 +61,7 @@ use crate::limits::SMALL_WORK_MAX;
 use crate::publications::is_publish;
 use crate::scope::Scope;
 use crate::state::{ShardState, ShardView};
+use crate::values::string::is_short;
 pub(crate) use call::{Lookup, ReadCall, WriteCall, argument, keyed_slot, null_array, write_all};
 use effects::Recording;
 pub(crate) use failure::Failure;
@@ -113,8 +115,9 @@ impl ShardState {
             return self.write_recorded(scope, args, hash, out);
         }
         if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
-            // The general path refuses a key of another shard, if the entry's level does.
-            if !scope.owned.has_key(slot, key) {
+            // The general path refuses a key of another shard and cuts a long string into pieces,
+            // if the entry's level does.
+            if !scope.owned.has_key(slot, key) || !is_short(value.len()) {
                 std::hint::cold_path();
                 return self.write_without_events(scope, args, out);
             }
@@ -150,6 +153,7 @@ impl ShardState {
     ) -> bool {
         let keyspace = &mut self.keyspace;
         if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set())
+            && is_short(value.len())
             && keyspace.records_only_backlog(slot, key)
         {
             let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));

@@ -6,6 +6,8 @@
 
 mod key_hasher;
 
+use std::ops::Range;
+
 pub(crate) use key_hasher::KeyHasher;
 
 /// Hashes a byte string.
@@ -35,6 +37,31 @@ pub(crate) const fn chain(start: u64, bytes: &[u8]) -> u64 {
     fold(a ^ word, b)
 }
 
+/// The [`chain`] of `len` bytes that are not in one place. `read` returns a short range of them.
+pub(crate) fn chain_in_parts<Part: AsRef<[u8]>>(
+    start: u64,
+    len: usize,
+    read: impl Fn(Range<usize>) -> Part,
+) -> u64 {
+    const PART_BYTES: usize = 16 << 10;
+    // As in `chain`, the last 1 to 16 bytes are left for the last step.
+    let end = len.saturating_sub(1) / 16 * 16;
+    let mut word = start ^ MIX_CONSTANTS[0];
+    for from in (0..end).step_by(PART_BYTES) {
+        let part = read(from..end.min(from + PART_BYTES));
+        word = part.as_ref().as_chunks().0.iter().fold(word, step);
+    }
+    let (a, b) = factors_of_end(read(len.saturating_sub(16)..len).as_ref(), len);
+    fold(a ^ word, b)
+}
+
+/// One step of a [`chain`], other than the last.
+#[inline]
+fn step(word: u64, sixteen: &[u8; 16]) -> u64 {
+    let (a, b) = halves(*sixteen);
+    fold(a ^ word, b ^ MIX_CONSTANTS[1])
+}
+
 /// Writes `part` into `bytes` at `offset`, and returns their [`chain`] before and after. The two
 /// chains share their steps up to the part. Behind it they advance side by side, which takes about
 /// the time of one chain, since each step waits for the multiplication of the step before.
@@ -44,10 +71,6 @@ pub(crate) fn chain_around_write(
     offset: usize,
     part: &[u8],
 ) -> (u64, u64) {
-    let step = |word: u64, sixteen: &[u8; 16]| {
-        let (a, b) = halves(*sixteen);
-        fold(a ^ word, b ^ MIX_CONSTANTS[1])
-    };
     // As in `chain`, the last 1 to 16 bytes are left for the last step.
     let steps = bytes.len().saturating_sub(1) / 16;
     let end = offset + part.len();
@@ -68,11 +91,17 @@ pub(crate) fn chain_around_write(
 /// The inputs of the last step of a [`chain`]: the last bytes, and the length.
 #[inline(always)]
 const fn last_factors(bytes: &[u8]) -> (u64, u64) {
+    factors_of_end(bytes, bytes.len())
+}
+
+/// Like [`last_factors`], for a string of length `len` that ends with `bytes`.
+#[inline(always)]
+const fn factors_of_end(bytes: &[u8], len: usize) -> (u64, u64) {
     let (a, b) = match bytes.last_chunk() {
         Some(&last) => halves(last),
         None => ends(bytes),
     };
-    let length = (bytes.len() as u64).wrapping_mul(MIX_CONSTANTS[3]);
+    let length = (len as u64).wrapping_mul(MIX_CONSTANTS[3]);
     (a, b ^ MIX_CONSTANTS[2] ^ length)
 }
 

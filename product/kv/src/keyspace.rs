@@ -5,8 +5,8 @@
 //! This file has the basic operations; the submodules add expiry, rollback, scans and the observers
 //! of changes (`keyspace/observers.rs`).
 //!
-//! Every change goes through [`Keyspace::set`], `Keyspace::edit` for collections,
-//! [`Keyspace::append`], `Keyspace::overwrite`, [`Keyspace::set_expiry`], [`Keyspace::remove`],
+//! Every change goes through [`Keyspace::set`], `Keyspace::edit` for collections, the writes of
+//! `keyspace/strings.rs`, [`Keyspace::set_expiry`], [`Keyspace::remove`],
 //! [`Keyspace::purge`] or the two `clear`s. These methods maintain the totals (number of keys,
 //! bytes, digest), the expiry index and any snapshot view.
 //!
@@ -41,11 +41,13 @@ mod observers;
 mod prefetch;
 mod publication;
 mod relocation;
+mod replaced_pieces;
 mod rollback_check;
 mod scan;
 mod slot_table;
 mod slots;
 mod snapshot_view;
+mod strings;
 mod sub_table;
 mod totals;
 mod undo;
@@ -76,6 +78,7 @@ pub(crate) use self::moving::{MovingKeys, MovingWatch};
 use self::observers::Observers;
 pub use self::observers::{AwaitedChanges, AwaitedKey, KeyEvent};
 pub(crate) use self::snapshot_view::{OldItem, Written};
+pub(crate) use self::strings::Found;
 pub(crate) use self::usage::Aging;
 pub(crate) use self::victims::{Candidate, Position, Victim};
 pub(crate) use self::watches::{CheckedWatch, WatchEntry, Watched, Watcher, Watches};
@@ -91,13 +94,11 @@ use self::totals::Totals;
 use crate::hashing::{KeyHasher, hash_words};
 use crate::scope::SlotSet;
 use crate::values::hash::first_expiry_ms;
+use crate::values::string::FLAT_BYTES_MAX;
 use crate::values::{Collection, Form, Kind, Large, Owned, Value, packed};
 
 /// No key has expired at this time, so a lookup also finds the keys that wait for a purge.
 pub(crate) const BEFORE_ANY_EXPIRY_MS: u64 = 0;
-
-/// One entry may scan a string of this length often enough to hold the event loop.
-const LONG_STRING_BYTES: usize = 64 << 10;
 
 /// The keys of a shard, by slot.
 #[derive(Debug)]
@@ -162,15 +163,6 @@ impl Counter {
     }
 }
 
-/// The string value of a key, as [`Keyspace::get`] returns it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found<'a> {
-    /// The value.
-    pub value: &'a [u8],
-    /// When the key expires, in Unix milliseconds.
-    pub expires_at_ms: Option<u64>,
-}
-
 /// A key's value, of any type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
@@ -205,7 +197,7 @@ pub(crate) struct KeyCopy<'a> {
 #[derive(Debug)]
 enum Copied {
     Value(Owned),
-    /// The item that the table will store, so that the string is copied only once.
+    /// The item that the table will store, so that a long flat string is copied only once.
     LongString(Item),
 }
 
@@ -213,7 +205,7 @@ impl<'a> KeyCopy<'a> {
     /// Copies an entry for this key. A tree is shared, copy on write.
     pub(crate) fn new(key: &'a [u8], Entry { value, expires_at_ms }: Entry<'_>) -> Self {
         let value = match value {
-            Value::String(text) if text.len() >= LONG_STRING_BYTES => {
+            Value::String(text) if text.len() > FLAT_BYTES_MAX => {
                 Copied::LongString(Item::new(key, Flat::string(text), expires_at_ms))
             }
             value => Copied::Value(Owned::of(value)),
@@ -319,7 +311,7 @@ impl Keyspace {
         unchanged
     }
 
-    /// Sets a key to a string, with an expiry in Unix milliseconds or none.
+    /// Sets a key to a flat string, with an expiry in Unix milliseconds or none.
     #[inline]
     pub fn set(
         &mut self,
@@ -328,10 +320,12 @@ impl Keyspace {
         value: &[u8],
         expires_at_ms: Option<u64>,
     ) {
+        self.note_string(value.len());
         self.set_hashed(at.into(), self.hasher.hash(key), key, value, expires_at_ms);
     }
 
-    /// Like `set`, for a caller that has computed `hash` with [`Keyspace::hasher`].
+    /// Like `set`, for a short string, and a caller that has computed `hash` with
+    /// [`Keyspace::hasher`].
     #[inline(always)]
     pub(crate) fn set_hashed(
         &mut self,
@@ -362,7 +356,6 @@ impl Keyspace {
         (value, expires_at_ms): (&[u8], Option<u64>),
         is_unobserved: impl Fn(Option<&Observers>) -> bool,
     ) {
-        self.note_string(value.len());
         let table = self.slots.obtain(at);
         let found = table.bucket(hash, key);
         // The fast path bypasses `change`, so all work of that function must be needless: no long
@@ -391,7 +384,7 @@ impl Keyspace {
     /// Records that a key holds a string of this length.
     #[inline(always)]
     fn note_string(&mut self, bytes: usize) {
-        if bytes >= LONG_STRING_BYTES {
+        if bytes > FLAT_BYTES_MAX {
             std::hint::cold_path();
             self.has_had_large_value = true;
         }
@@ -521,43 +514,6 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Appends `tail` to a key's value and returns the new length. A key that is absent or expired
-    /// at `now_ms` is created; otherwise the key keeps its expiry. The caller checks the type: a
-    /// value that is no string is replaced.
-    pub fn append(
-        &mut self,
-        at: impl Into<TableId>,
-        key: &[u8],
-        tail: &[u8],
-        now_ms: u64,
-    ) -> usize {
-        let at = at.into();
-        if self.get(at, key, now_ms).is_none() {
-            self.set(at, key, tail, None);
-            return tail.len();
-        }
-        let hash = self.hasher.hash(key);
-        let len = self.change(at, |change| change.append(hash, key, tail));
-        self.note_string(len);
-        len
-    }
-
-    /// Overwrites part of an existing long value in place. Returns `false` and changes nothing if
-    /// the value is short or a snapshot still needs it; the caller must then set the whole value.
-    ///
-    /// The caller has checked that the key holds a live string, and that `part` ends within that
-    /// string.
-    pub(crate) fn overwrite(
-        &mut self,
-        at: TableId,
-        key: &[u8],
-        offset: usize,
-        part: &[u8],
-    ) -> bool {
-        let hash = self.hasher.hash(key);
-        self.change(at, |change| change.overwrite(hash, key, offset, part))
-    }
-
     /// Changes a key's expiry; returns whether the key exists at `now_ms`.
     pub fn set_expiry(
         &mut self,
@@ -641,13 +597,6 @@ impl Keyspace {
     #[inline]
     pub fn free(&mut self, at_most: usize) -> bool {
         !self.has_garbage() || self.free_queue.free(at_most)
-    }
-
-    /// The string value of a key, if the key holds a string and is not expired at `now_ms`.
-    pub fn get(&self, at: impl Into<TableId>, key: &[u8], now_ms: u64) -> Option<Found<'_>> {
-        let Entry { value, expires_at_ms } = self.find(at.into(), key, now_ms)?;
-        let Value::String(value) = value else { return None };
-        Some(Found { value, expires_at_ms })
     }
 
     /// The value of a key, if the key exists and is not expired at `now_ms`.

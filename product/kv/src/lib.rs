@@ -42,7 +42,7 @@
 //! | | `state`, `transactions`, `entry` | `ShardState`, on which commands run; its lock queue and decisions; the format of entries and of waiting commands |
 //! | | `scripts`, `exclusive`, `functions`, `permissions`, `publications` | Lua calls and the script cache; calls that lock all shards; stored libraries; ACL checks; messages |
 //! | keys | `keyspace`, `metadata`, `cache_settings`, `following`, `index_catalog`, `live_documents`, `feed`, `changes`, `moves` | hash tables, expiry, watches, the undo log; functions, scripts, users, settings and the definitions of indexes; the formats of effects, of their readers and of moves |
-//! | values | `values` | lists, sets, hashes, sorted sets and streams, packed or as trees; JSON documents |
+//! | values | `values` | lists, sets, hashes, sorted sets and streams, packed or as trees; JSON documents and strings, whole or in pieces |
 //! | base | `args`, `internal`, `parse`, `hashing`, `scope`, `prefix_set`, `level`, `limits` | encoded commands, those that nodes send to shards, numbers and globs, hash functions, owned slots, prefixes of keys, the running command's feature level, limits |
 //!
 //! The layer of commands is one cycle by nature: `EVAL` is a command that runs commands, and the
@@ -103,7 +103,7 @@ pub use entry::{
 };
 pub use flotilla_shard::Slot;
 pub use keyspace::Relocation;
-pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
+pub use keyspace::{AwaitedChanges, AwaitedKey, ItemDigest, KeyEvent, Keyspace};
 pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
 pub use metadata::{Metadata, MetadataChange, MetadataKind, change_metadata};
 pub use prefix_set::PrefixSet;
@@ -114,5 +114,6 @@ pub use snapshot::{Audit, Audited, KeySums, Part, Restorer, SnapshotItem, Snapsh
 pub use state::ShardState;
 pub use transactions::WatchCheck;
 pub use transactions::{OpenTransaction, TransactionId, TransactionRole};
+pub use values::encode::{Encoder, STRING_BYTES_PER_COMMAND};
 pub use values::serialize::{Loss, Server};
-pub use values::{VALUE_KINDS, encode::Encoder, stream::StreamStateEffect};
+pub use values::{VALUE_KINDS, stream::StreamStateEffect};

@@ -5,6 +5,14 @@
 //!
 //! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
 
+/// Size of a string.
+///
+/// A command that would build a longer one fails, as in Redis. `APPEND`, `SETRANGE`, `SETBIT` and
+/// `BITOP` build strings above the size of an argument.
+///
+/// Below feature level 6, a string has the limit of an argument.
+pub const STRING_BYTES_MAX: usize = 512 << 20;
+
 /// Size of a key, a value or another argument.
 ///
 /// A longer one is an error. Above 16 MiB, the node needs six times the request's size in free
@@ -91,9 +99,11 @@ pub(crate) const GLOB_BYTES_MAX: usize = 1 << 10;
 /// The rule is an error. Every command of the user is matched against the pattern.
 pub const ACL_PATTERN_BYTES_MAX: usize = 1 << 10;
 
-/// Total size of the sources of `BITOP`, `PFCOUNT` or `PFMERGE`.
+/// Total size of the sources of `PFCOUNT` or `PFMERGE`.
 ///
 /// The command fails. Reading this much takes a few tens of milliseconds.
+///
+/// Below feature level 6, `BITOP` has this limit too.
 pub(crate) const SOURCE_BYTES_MAX: usize = 256 << 20;
 
 /// Product of the two strings' lengths in `LCS`.
@@ -104,7 +114,7 @@ pub(crate) const LCS_CELLS_MAX: usize = 512 << 18;
 /// Strings and JSON documents that a cross-shard transaction changes in one shard.
 ///
 /// The transaction fails and changes nothing. The shard copies the strings to compute the replies
-/// before the commit.
+/// before the commit. Long values in pieces need no copy, and don't count.
 pub(crate) const DRY_RUN_BYTES_MAX: usize = 256 << 20;
 
 /// Total size of the documents that one `JSON.MSET` writes.
@@ -200,6 +210,9 @@ pub const NAME_BYTES_MAX: usize = 1 << 10;
 
 // The longest string fits into a reply, and into the copies of a dry run.
 const _: () = assert!(MAX_VALUE_BYTES < MAX_REPLY_BYTES && MAX_VALUE_BYTES < DRY_RUN_BYTES_MAX);
+
+// `GET` and `DUMP` return the longest string.
+const _: () = assert!(STRING_BYTES_MAX < LONG_REPLY_BYTES_MAX);
 
 // A call that lacks the keys of a `SORT` names them in one reply.
 const _: () = assert!(PATTERN_KEYS_BYTES_MAX <= LONG_REPLY_BYTES_MAX);

@@ -51,6 +51,7 @@ mod trial;
 mod two_phase;
 mod witness;
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use flotilla_shard::{ClusterMap, Slot, slot_of};
@@ -360,8 +361,8 @@ impl Machine {
     }
 
     /// The value of an importer's [`MARKER`], if this shard has that key.
-    pub fn import_marker(&self) -> Option<&[u8]> {
-        Some(self.state.keyspace.get(slot_of(MARKER), MARKER, self.clock_ms)?.value)
+    pub fn import_marker(&self) -> Option<Cow<'_, [u8]>> {
+        self.state.keyspace.short_string(slot_of(MARKER), MARKER, self.clock_ms)
     }
 
     /// Bytes of keys and values, including the per-key table overhead.

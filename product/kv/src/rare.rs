@@ -143,6 +143,8 @@ points! {
         GrowthRefused,
         /// A write edits a JSON document that is in pieces.
         JsonPiecesEdited,
+        /// A write changes a part of a string that is in pieces.
+        StringPiecesWritten,
     }
 }
 
@@ -203,8 +205,8 @@ points! {
         DroppedKeys,
         /// Bytes of documents that a shard loads before the origin of a search knows the page.
         EagerBytes,
-        /// Bytes of a piece of a JSON document.
-        JsonPieceBytes,
+        /// Bytes of a piece of a JSON document or a string.
+        PieceBytes,
     }
 }
 

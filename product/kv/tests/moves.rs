@@ -33,6 +33,8 @@ struct Shard {
     generation: u32,
     clock_ms: u64,
     ahead_ms: u64,
+    /// The version of the command table that the entries name.
+    version: u16,
 }
 
 fn args(line: &str) -> ArgsBuf {
@@ -47,6 +49,7 @@ impl Shard {
             generation: 0,
             clock_ms: START_MS,
             ahead_ms: 0,
+            version: TABLE_VERSION,
         }
     }
 
@@ -62,7 +65,7 @@ impl Shard {
             chunk.push(self.seq, slot, self.generation, at + 1 < commands.len(), command);
         }
         self.clock_ms += 1;
-        let mut entry = EntryWriter::new(TABLE_VERSION, self.clock_ms + self.ahead_ms, None);
+        let mut entry = EntryWriter::new(self.version, self.clock_ms + self.ahead_ms, None);
         entry.set_ahead_ms(self.ahead_ms);
         entry.push_chunk(&chunk.finish());
         let (index, mut answers) = (self.machine.applied_index() + 1, Answers::default());
@@ -340,6 +343,8 @@ fn flushall_or_a_swap_stops_a_move() {
 #[test]
 fn receiver_repeats_a_flush_and_a_write_of_level_3_also_from_its_snapshot() {
     let mut scene = Scene::new();
+    // The receiver's snapshot has the string in the form of that level.
+    scene.from.version = flotilla_kv::command::table_version(3);
     scene.begin();
     for line in [
         "SET m:old 1",

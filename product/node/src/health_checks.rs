@@ -130,7 +130,7 @@ impl Node {
         };
         let watch = io.health.import.get_or_insert_with(|| ImportWatch::new(now.time));
         if let Some(machine) = replica.machine() {
-            watch.note(machine.import_marker(), now.time);
+            watch.note(machine.import_marker().as_deref(), now.time);
         }
     }
 

@@ -23,7 +23,7 @@ use crate::compact::{Element, decompress};
 use crate::{CHECKSUM, Problem};
 
 /// The longest string, listpack or stream node that the reader of a file holds, in bytes.
-pub const TEXT_BYTES_MAX: usize = 160 << 20;
+pub const TEXT_BYTES_MAX: usize = 512 << 20;
 
 /// The size of one read from a file.
 const READ_BYTES: usize = 64 << 10;

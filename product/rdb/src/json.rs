@@ -34,10 +34,21 @@ const END_TAG: u64 = 0;
 
 /// Appends the type and the value of a JSON document, which RedisJSON 2.0 and later reads.
 pub fn json(text: &[u8], out: &mut Vec<u8>) {
+    json_head(text.len(), out);
+    out.extend_from_slice(text);
+    json_end(out);
+}
+
+/// Appends the bytes of [`json`] that precede a text of this length.
+pub fn json_head(len: usize, out: &mut Vec<u8>) {
     out.push(MODULE_TYPE);
     write::length(ID | TEXT_VERSION, out);
     write::length(STRING_TAG, out);
-    write::text(text, out);
+    write::length(len as u64, out);
+}
+
+/// Appends the bytes of [`json`] that follow the text.
+pub fn json_end(out: &mut Vec<u8>) {
     write::length(END_TAG, out);
 }
 

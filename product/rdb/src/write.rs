@@ -9,7 +9,7 @@
 //! A script can call `DUMP` on every replica, so the bytes must not change within a feature level.
 
 use crate::compact::is_ambiguous;
-pub use crate::json::{MODULE_TYPE, json};
+pub use crate::json::{MODULE_TYPE, json, json_end, json_head};
 use crate::stream::HAS_SAME_NAMES;
 use crate::{Element, StreamId, opcode};
 

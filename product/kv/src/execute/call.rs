@@ -27,8 +27,10 @@ use crate::rare::Branch;
 use crate::scope::Scope;
 use crate::state::{EntryContext, ShardState, ShardView};
 use crate::transactions::LockQueue;
+use crate::values::string::needs_pieces;
 use crate::values::{
-    self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, Value,
+    self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, StringTree,
+    Value,
 };
 
 /// The context of a read command.
@@ -115,13 +117,8 @@ pub(crate) trait Lookup {
 
     /// A string and its expiry.
     fn string(&self, key: &[u8]) -> Result<Option<Found<'_>>, Failure> {
-        match self.entry(key) {
-            None => Ok(None),
-            Some(Entry { value: Value::String(value), expires_at_ms }) => {
-                Ok(Some(Found { value, expires_at_ms }))
-            }
-            Some(_) => Err(Failure::WrongType),
-        }
+        let Some(entry) = self.entry(key) else { return Ok(None) };
+        Found::of(entry).map(Some).ok_or(Failure::WrongType)
     }
 
     /// A hash.
@@ -324,7 +321,12 @@ impl<'a> WriteCall<'a> {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
         } else if self.check_writable(key).is_ok() {
-            self.state.keyspace.set(self.table_of(key), key, value, expires_at_ms);
+            let at = self.table_of(key);
+            if needs_pieces(value.len(), self.level()) {
+                self.state.keyspace.set_pieces(at, key, StringTree::cut(value), expires_at_ms);
+            } else {
+                self.state.keyspace.set(at, key, value, expires_at_ms);
+            }
         }
     }
 

@@ -37,11 +37,12 @@ use crate::metadata::MetadataKind;
 use crate::scripts::key_in_other_database_at;
 use crate::state::ShardState;
 use crate::transactions::ReplayContext;
+use crate::values::encode::STRING_BYTES_PER_COMMAND;
 use crate::values::hash::{each_expiry, expiries};
 use crate::values::list::rows_of;
 use crate::values::serialize::{Loss, Serializer, Server};
 use crate::values::stream::stream_of;
-use crate::values::{Hash, Owned, Rows, SortedSet, Value};
+use crate::values::{Hash, Owned, Rows, SortedSet, StringView, Value};
 
 /// The most members in one `SREM`.
 const MEMBERS_MAX: usize = 1_000;
@@ -392,7 +393,11 @@ impl KeyEffects<'_> {
         if !self.feeds.is_within_limits() {
             return;
         }
-        if let Value::String(text) = new.value {
+        // A flat string is one `SET` at any length, as it was in older entries.
+        if let Some(string) = StringView::of(new.value)
+            && (matches!(string, StringView::Flat(_)) || string.len() <= STRING_BYTES_PER_COMMAND)
+        {
+            let text = &*string.contiguous();
             return match new.expires_at_ms.map(|at_ms| self.time(at_ms)) {
                 Some(at) => self.push(b"SET", &[text, b"PXAT", &at]),
                 None => self.push(b"SET", &[text]),

@@ -4,10 +4,14 @@
 //! The functions of commands call these on every replica. As in Redis, the options are parsed
 //! first, and the number of an expiry later: so a syntax error hides an invalid number.
 
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
 use super::number::integer;
+use super::strings::check_read;
 use super::{BYTES_PER_ELEMENT, Failure, WriteCall, record_scan};
 use crate::args::ArgsIter;
 use crate::scope::Scope;
+use crate::values::StringView;
 
 /// The unit of an expiry argument, relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,14 +89,19 @@ impl Comparison {
     }
 
     /// Whether the comparison of `value` with the argument `other` holds.
-    pub(crate) fn holds(self, value: Option<&[u8]>, other: &[u8]) -> Result<bool, Failure> {
+    pub(crate) fn holds(
+        self,
+        value: Option<StringView<'_>>,
+        other: &[u8],
+    ) -> Result<bool, Failure> {
         let is_equal = match self {
-            Self::Equal | Self::Unequal => value == Some(other),
+            Self::Equal | Self::Unequal => value.is_some_and(|value| value.equals(other)),
             Self::DigestEqual | Self::DigestUnequal if other.len() != DIGEST_DIGITS => {
                 return Err(Failure::Text(b"ERR must be exactly 16 hexadecimal characters"));
             }
             Self::DigestEqual | Self::DigestUnequal => {
-                value.is_some_and(|value| digest(value).as_bytes().eq_ignore_ascii_case(other))
+                let digest = value.map(digest).transpose()?;
+                digest.is_some_and(|digest| digest.as_bytes().eq_ignore_ascii_case(other))
             }
         };
         Ok(is_equal == matches!(self, Self::Equal | Self::DigestEqual))
@@ -103,9 +112,17 @@ impl Comparison {
 const DIGEST_DIGITS: usize = 16;
 
 /// The digest of a string: XXH3 with 64 bits, in hexadecimal digits. Counts its work.
-pub(crate) fn digest(value: &[u8]) -> String {
+pub(crate) fn digest(value: StringView<'_>) -> Result<String, Failure> {
+    check_read(value, value.len())?;
     record_scan(value.len() / BYTES_PER_ELEMENT);
-    format!("{:016x}", xxhash_rust::xxh3::xxh3_64(value))
+    let hash = if let StringView::Flat(text) = value {
+        xxh3_64(text)
+    } else {
+        let mut hasher = Xxh3Default::new();
+        value.parts(0..value.len()).for_each(|part| hasher.update(part));
+        hasher.digest()
+    };
+    Ok(format!("{hash:016x}"))
 }
 
 /// The command's change to the key's expiry.

@@ -21,11 +21,10 @@ use flotilla_json::{BYTES_MAX, FLAT_BYTES_MAX};
 use super::{Failure, MAX_REPLY_BYTES};
 use crate::level::{Gate, is_gate_open};
 use crate::limits::{
-    LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, MAX_VALUE_BYTES, SMALL_WORK_MAX, WORK_MAX,
+    LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, MAX_VALUE_BYTES, SMALL_WORK_MAX,
+    STRING_BYTES_MAX, WORK_MAX,
 };
-
-/// The number of string bytes that count as the same work as one element of a collection.
-pub(crate) const BYTES_PER_ELEMENT: usize = 1_024;
+pub(crate) use crate::values::string::BYTES_PER_ELEMENT;
 
 /// An argument or a serialized element takes at least about this many bytes of an entry.
 pub const ELEMENT_BYTES: usize = 5;
@@ -96,7 +95,13 @@ pub(crate) fn full_reply_max() -> usize {
 
 /// The longest string that the running command may build.
 pub(crate) fn value_max() -> usize {
-    if is_gate_open(Gate::LargeValues) { LARGE_VALUE_BYTES_MAX } else { MAX_VALUE_BYTES }
+    if is_gate_open(Gate::StringPieces) {
+        STRING_BYTES_MAX
+    } else if is_gate_open(Gate::LargeValues) {
+        LARGE_VALUE_BYTES_MAX
+    } else {
+        MAX_VALUE_BYTES
+    }
 }
 
 /// The longest JSON document that the running command may build.

@@ -20,17 +20,20 @@
 //! - A removed item that may be large goes to a party or to the free queue, since freeing that item
 //!   at once could hold the event loop.
 
+use std::ops::Range;
+
 use super::changed_keys::ChangeKind;
 use super::expiry::Expired;
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::observers::Observers;
+use super::replaced_pieces::ALL_PIECES;
 use super::slot_table::{Lookup, SlotTable};
 use super::slots::TableId;
 use super::snapshot_view::SnapshotView;
 use super::sub_table::{Bucket, Removed};
 use crate::hashing::KeyHasher;
-use crate::values::{Collection, Form};
+use crate::values::{Collection, Form, Large, StringTree};
 
 /// The parts of a keyspace that a change to one table needs.
 pub(super) struct Change<'a> {
@@ -96,6 +99,9 @@ impl Change<'_> {
             *found = self.table.bucket(*hash, key);
         }
         if let Some(item) = self.table.set(self.hasher, key, value, expires_at_ms) {
+            if item.large().is_some() {
+                self.note_replaced(key.0, key.1, ALL_PIECES);
+            }
             self.free_queue.push_item(item);
         }
     }
@@ -113,8 +119,6 @@ impl Change<'_> {
 
     /// Edits the tree in `bucket` in place, and removes the key if the collection ends empty. The
     /// caller has checked that `T` takes the tree's kind.
-    ///
-    /// A snapshot that has yet to write the tree keeps a copy-on-write clone.
     pub(super) fn edit_tree<T: Collection, R>(
         mut self,
         hash: u64,
@@ -122,24 +126,7 @@ impl Change<'_> {
         bucket: Bucket,
         edit: impl FnOnce(&mut T) -> R,
     ) -> R {
-        self.save_for_copies(hash, key);
-        if let Some(snapshot_view) = &mut self.snapshot_view
-            && snapshot_view.needs_item(self.at, hash, key)
-            && let Some(item) = self.table.tree_item(hash, bucket).and_then(Item::share)
-        {
-            snapshot_view.preserve_item(self.at, hash, item);
-        }
-        // The undo log prefers a placeholder, which makes the live tree record its edits
-        // (`values/tree/journal.rs`). That needs an attempt in which even a flush removes each key
-        // singly. Any other attempt keeps a clone.
-        let at = (self.at, hash);
-        if let Some(undo) = self.observers.as_mut().and_then(|it| it.undo.as_mut())
-            && undo.needs_item(at, key)
-            && let Some(item) = self.table.tree_item_mut(hash, bucket)
-            && let Some(item) = if undo.covers_flushes { item.placeholder() } else { item.share() }
-        {
-            undo.preserve_item(at, item);
-        }
+        self.preserve_tree(hash, key, bucket);
         let hasher = self.hasher;
         let (garbage, is_empty, is_changed, result) =
             self.table.change_tree(hasher, hash, bucket, |large| {
@@ -165,6 +152,61 @@ impl Change<'_> {
             self.remove_item(hash, key);
         }
         result
+    }
+
+    /// Edits an existing string in pieces; `numbers` are those that the edit writes.
+    pub(super) fn edit_pieces(
+        mut self,
+        hash: u64,
+        key: &[u8],
+        numbers: Range<usize>,
+        edit: impl FnOnce(&mut StringTree),
+    ) {
+        let bucket = self.table.bucket(hash, key).expect("the key was just found");
+        self.preserve_tree(hash, key, bucket);
+        self.note_replaced(hash, key, numbers);
+        self.write(hash, key);
+        self.table.change_tree(self.hasher, hash, bucket, |mut large| {
+            let Large::String(string) = &mut large else { unreachable!("the kind was checked") };
+            edit(string);
+            (large, ())
+        });
+    }
+
+    /// Saves the old state of the tree in `bucket` before an edit. A snapshot that has yet to write
+    /// the tree keeps a copy-on-write clone.
+    #[inline]
+    fn preserve_tree(&mut self, hash: u64, key: &[u8], bucket: Bucket) {
+        self.save_for_copies(hash, key);
+        if let Some(snapshot_view) = &mut self.snapshot_view
+            && snapshot_view.needs_item(self.at, hash, key)
+            && let Some(item) = self.table.tree_item(hash, bucket).and_then(Item::share)
+        {
+            snapshot_view.preserve_item(self.at, hash, item);
+        }
+        // The undo log prefers a placeholder, which makes the live tree record its edits
+        // (`values/tree/journal.rs`). That needs an attempt in which even a flush removes each key
+        // singly. Any other attempt keeps a clone.
+        let at = (self.at, hash);
+        if let Some(undo) = self.observers.as_mut().and_then(|it| it.undo.as_mut())
+            && undo.needs_item(at, key)
+            && let Some(item) = self.table.tree_item_mut(hash, bucket)
+            && let Some(item) = if undo.covers_flushes { item.placeholder() } else { item.share() }
+        {
+            undo.preserve_item(at, item);
+        }
+    }
+
+    /// Tells the parties that outlast this entry that a long string no longer shares these pieces
+    /// with its saved state. Does nothing for other values.
+    #[inline(never)]
+    fn note_replaced(&mut self, hash: u64, key: &[u8], numbers: Range<usize>) {
+        if let Some(snapshot_view) = &mut self.snapshot_view {
+            snapshot_view.note_replaced(self.at, hash, key, numbers.clone());
+        }
+        if let Some(feeds) = self.observers.as_mut().and_then(|it| it.feeds.as_mut()) {
+            feeds.note_replaced((self.at, hash), key, numbers);
+        }
     }
 
     /// Saves the old state of a key for the snapshot view and the undo log, before the key is set.
@@ -205,16 +247,16 @@ impl Change<'_> {
         }
     }
 
-    /// Appends `tail` to an existing string, and returns the new length.
+    /// Appends `tail` to an existing flat string, and returns the new length.
     pub(super) fn append(mut self, hash: u64, key: &[u8], tail: &[u8]) -> usize {
         self.write(hash, key);
         self.note_edit(hash, key);
         self.table.append(hash, key, tail).expect("the key was just found")
     }
 
-    /// Overwrites a part of a string in place; the part must end within the string. Returns
-    /// `false`, with the value unchanged, unless the string has its own allocation and no snapshot
-    /// needs the old bytes.
+    /// Overwrites a part of a flat string in place; the part must end within the string.
+    /// Returns `false`, with the value unchanged, unless the string has its own allocation and no
+    /// snapshot needs the old bytes.
     pub(super) fn overwrite(mut self, hash: u64, key: &[u8], offset: usize, part: &[u8]) -> bool {
         self.save_for_copies(hash, key);
         // The snapshot view can keep a whole item or an old length, but no overwritten part.
@@ -271,18 +313,25 @@ impl Change<'_> {
         let undo = self.observers.as_mut().and_then(|observers| observers.undo.as_mut());
         let undo = undo.and_then(|undo| undo.needs_item(at, key).then_some(undo));
         let free_queue = &mut *self.free_queue;
-        self.table.remove(self.hasher, hash, key, |item| match (snapshot_view, undo, item) {
-            (Some(snapshot_view), Some(undo), item) => {
-                let item = item.into_item();
-                undo.preserve_item(at, item.copy());
-                snapshot_view.preserve_item(self.at, hash, item);
+        let was_tree = self.table.remove(self.hasher, hash, key, |item| {
+            let is_tree = matches!(&item, Removed::Large(item) if item.large().is_some());
+            match (snapshot_view, undo, item) {
+                (Some(snapshot_view), Some(undo), item) => {
+                    let item = item.into_item();
+                    undo.preserve_item(at, item.copy());
+                    snapshot_view.preserve_item(self.at, hash, item);
+                }
+                (Some(snapshot_view), None, item) => {
+                    snapshot_view.preserve_item(self.at, hash, item.into_item());
+                }
+                (None, Some(undo), item) => undo.preserve_item(at, item.into_item()),
+                (None, None, Removed::Large(item)) => free_queue.push_item(item),
+                (None, None, Removed::Small(_)) => {}
             }
-            (Some(snapshot_view), None, item) => {
-                snapshot_view.preserve_item(self.at, hash, item.into_item());
-            }
-            (None, Some(undo), item) => undo.preserve_item(at, item.into_item()),
-            (None, None, Removed::Large(item)) => free_queue.push_item(item),
-            (None, None, Removed::Small(_)) => {}
+            is_tree
         });
+        if was_tree == Some(true) {
+            self.note_replaced(hash, key, ALL_PIECES);
+        }
     }
 }

@@ -26,6 +26,7 @@ mod outgoing;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Mutex;
 
 use self::frozen::FrozenKeys;
@@ -206,6 +207,13 @@ impl Feeds {
         }
         if let Some(outgoing) = self.outgoing_mut() {
             outgoing.on_change(at, key);
+        }
+    }
+
+    /// Tells the copies that a long string, which they have saved, loses these pieces.
+    pub(super) fn note_replaced(&mut self, at: Watched, key: &[u8], numbers: Range<usize>) {
+        for copy in self.open.values_mut().filter_map(|feed| feed.copy.as_mut()) {
+            copy.note_replaced(at, key, numbers.clone());
         }
     }
 

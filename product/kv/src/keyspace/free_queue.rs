@@ -13,6 +13,7 @@ use super::item::Item;
 use super::slot_table::{Part, SlotTable};
 use super::slots::Page;
 use super::snapshot_view::{CowEntries, CowEntry};
+use crate::values::tree::LONG_TEXTS_PER_LEAF;
 use crate::values::{Kind, Large};
 
 /// An item larger than this is queued and freed later, in a step of its own.
@@ -123,6 +124,10 @@ impl FreeQueue {
                     None => self.opened = None,
                 }
             } else if let Some(item) = self.items.last_mut() {
+                if matches!(item.large(), Some(Large::String(_))) {
+                    // Each piece in the leaf is an allocation.
+                    steps += LONG_TEXTS_PER_LEAF - 1;
+                }
                 if item.free_step() {
                     let bytes = item.allocated();
                     self.waiting -= bytes;

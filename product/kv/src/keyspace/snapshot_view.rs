@@ -11,7 +11,8 @@
 //! - The key was absent.
 //! - The old value is a prefix of the current one, after an append or a new expiry. So a big value
 //!   is not copied for such a change.
-//! - The old item.
+//! - The old item. A string in pieces shares them with the live string, and drops each piece once
+//!   that is written.
 //!
 //! For each hash, the writer emits the table's unchanged keys and the entries' old items. A table
 //! that is flushed before the writer has passed it is *kept* whole, and the writer reads the kept
@@ -25,6 +26,7 @@
 //! - A kept table gets no new copy-on-write entry, since the kept table no longer changes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use flotilla_shard::{SLOTS, Slot};
 use smallvec::SmallVec;
@@ -32,6 +34,7 @@ use smallvec::SmallVec;
 use super::Keyspace;
 use super::free_queue::FreeQueue;
 use super::item::{Item, ItemView};
+use super::replaced_pieces::ReplacedPieces;
 use super::slot_table::{KEYS_PER_TABLE, SlotTable};
 use super::slots::{PAGE_SLOTS, PAGES, Page, Slots, TableId, TableSet};
 use crate::hashing::KeyHasher;
@@ -105,6 +108,13 @@ pub(crate) struct Written {
     pub(crate) bytes: usize,
 }
 
+impl Written {
+    /// The complete entries of the tree itself, without the key.
+    pub(super) fn tree_entries(self) -> usize {
+        self.entries.saturating_sub(1)
+    }
+}
+
 impl<'a> OldItem<'a> {
     fn of(at: TableId, item: ItemView<'a>) -> Self {
         let ItemView { expires_at_ms, key_len, body, is_packed, large } = item;
@@ -143,6 +153,8 @@ pub(super) struct SnapshotView {
     cow_entries: CowEntries,
     /// The memory of the copy-on-write entries, bytes.
     cow_bytes: usize,
+    /// The pieces that only the long strings in these entries still have.
+    replaced: ReplacedPieces<(TableId, u64)>,
     /// The flushed tables that the writer has yet to pass.
     kept: Slots,
     /// The ids of the kept tables. An empty table is kept too: otherwise the writer would read the
@@ -178,7 +190,9 @@ impl Keyspace {
 
     /// The memory of the old items that the view still needs, bytes.
     pub(crate) fn copied_bytes(&self) -> u64 {
-        self.snapshot_view.as_ref().map_or(0, |view| view.cow_bytes as u64)
+        self.snapshot_view
+            .as_ref()
+            .map_or(0, |view| (view.cow_bytes + view.replaced.bytes()) as u64)
     }
 
     /// Discards the view, whether or not all keys are written. Its old data goes to the free queue.
@@ -205,6 +219,7 @@ impl SnapshotView {
             resume: None,
             cow_entries: CowEntries::new(),
             cow_bytes: 0,
+            replaced: ReplacedPieces::new(),
             kept: Slots::default(),
             kept_tables: TableSet::default(),
             left_out: SlotSet::new(),
@@ -222,6 +237,7 @@ impl SnapshotView {
         let unneeded = self.cow_entries.extract_if(.., |at, _| slots.contains(at.0.slot()));
         let unneeded: CowEntries = unneeded.collect();
         self.cow_bytes -= unneeded.values().flatten().map(CowEntry::bytes).sum::<usize>();
+        unneeded.keys().for_each(|place| self.replaced.release(place));
         free_queue.push_cow_entries(unneeded);
         // The writer begins at slot 0, and only `next_table` skips excluded slots.
         if slots.contains(Slot(0)) {
@@ -276,6 +292,22 @@ impl SnapshotView {
                 item.set_expiry(expires_at_ms);
                 *cow_entry = CowEntry::Item(item);
             }
+        }
+    }
+
+    /// Records that a preserved long string no longer shares these pieces with the live one.
+    pub(super) fn note_replaced(
+        &mut self,
+        at: TableId,
+        hash: u64,
+        key: &[u8],
+        numbers: Range<usize>,
+    ) {
+        let mut cow_entries = self.cow_entries.get(&(at, hash)).into_iter().flatten();
+        if let Some(CowEntry::Item(item)) = cow_entries.find(|cow_entry| cow_entry.key() == key)
+            && let Some(Large::String(old)) = item.large()
+        {
+            self.replaced.add((at, hash), old, numbers);
         }
     }
 
@@ -340,6 +372,7 @@ impl SnapshotView {
             }
             if let Some(&hash) = self.pending.last() {
                 if !self.write_hash(live, hash, put) {
+                    self.drop_written_pieces(hash, free_queue);
                     return false;
                 }
                 self.pending.pop();
@@ -379,6 +412,21 @@ impl SnapshotView {
         }
         self.resume = stopped;
         self.resume.is_none()
+    }
+
+    /// Frees the written pieces of a preserved long string at which the writer has stopped. Writes
+    /// may be waiting for that memory.
+    fn drop_written_pieces(&mut self, hash: u64, free_queue: &mut FreeQueue) {
+        let Some((key, Some(written))) = &self.resume else { return };
+        let place = (self.position.0, hash);
+        let mut cow_entries = self.cow_entries.get_mut(&place).into_iter().flatten();
+        if let Some(CowEntry::Item(item)) = cow_entries.find(|it| it.key() == &key[..])
+            && let Some(Some(Large::String(old))) = item.large_mut()
+        {
+            let pieces = Large::String(Box::new(old.take_before(written.tree_entries())));
+            free_queue.push_former(Item::tree(b"", pieces, None));
+            self.replaced.release_before(&place, written.tree_entries());
+        }
     }
 
     /// Returns the view's keys with this hash in the current table, ascending.
@@ -493,6 +541,7 @@ impl SnapshotView {
         let bound = (self.position.0, hash);
         while let Some(first) = self.cow_entries.first_entry().filter(|first| *first.key() <= bound)
         {
+            self.replaced.release(first.key());
             for cow_entry in first.remove() {
                 self.cow_bytes -= cow_entry.bytes();
                 if let CowEntry::Item(item) = cow_entry {

@@ -169,9 +169,9 @@ fn serialize(
 fn a_set_key_is_found_until_it_expires() {
     let mut keys = Keyspace::new(1);
     keys.set(Slot(9), b"a", b"1", Some(100));
-    assert_eq!(keys.get(Slot(9), b"a", 99).map(|found| found.value), Some(&b"1"[..]));
-    assert_eq!(keys.get(Slot(9), b"a", 100), None);
-    assert_eq!(keys.get(Slot(8), b"a", 0), None);
+    assert_eq!(keys.get(Slot(9), b"a", 99).map(|found| found.value.equals(b"1")), Some(true));
+    assert!(keys.get(Slot(9), b"a", 100).is_none());
+    assert!(keys.get(Slot(8), b"a", 0).is_none());
 }
 
 #[test]
@@ -184,7 +184,10 @@ fn a_part_of_a_long_value_is_overwritten_where_it_stands() {
         assert!(keys.overwrite(Slot(1).into(), b"k", offset, &part));
         let mut anew = Keyspace::new(3);
         anew.set(Slot(1), b"k", &value, Some(9));
-        assert_eq!(keys.get(Slot(1), b"k", 1), anew.get(Slot(1), b"k", 1));
+        let [found, expected] = [&keys, &anew].map(|keys| {
+            keys.get(Slot(1), b"k", 1).map(|it| (it.value.contiguous(), it.expires_at_ms))
+        });
+        assert_eq!(found, expected);
         assert_eq!(keys.digest(), anew.digest(), "{bytes} bytes at {offset}");
     }
     assert!(!keys.overwrite(Slot(1).into(), b"none", 0, b"x"));

@@ -146,6 +146,9 @@ gates! {
     UnwatchedGroups = 6,
     /// A flush may cover only some shards, and its effects then name each key.
     FlushesByKey = 6,
+    /// A long string is stored in pieces, and may have 512 MiB. Only the limit on work bounds the
+    /// sources of `BITOP`.
+    StringPieces = 6,
     /// An entry purges more expired keys, in step with the keys that it gives an expiry.
     FastPurges = 6,
 }

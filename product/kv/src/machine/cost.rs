@@ -23,10 +23,11 @@ use crate::commands::stream::reading;
 use crate::entry::{Chunk, EntryView};
 use crate::execute::home_call::{commands_of, is_long_call};
 use crate::execute::options::Comparison;
-use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, MAX_VALUE_BYTES, compound};
+use crate::execute::{BYTES_PER_ELEMENT, ELEMENT_BYTES, compound};
 use crate::feed::is_flush_by_key;
 use crate::internal::Internal;
 use crate::level::Gate;
+use crate::limits::STRING_BYTES_MAX;
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
@@ -219,7 +220,7 @@ impl Machine {
     /// The work of extending a string with zeros.
     #[inline(never)]
     fn cost_of_padding(&self, spec: &Spec, args: Args<'_>) -> usize {
-        let end_bytes = spec.padding_of(args).min(MAX_VALUE_BYTES);
+        let end_bytes = spec.padding_of(args).min(STRING_BYTES_MAX);
         if end_bytes < SHORT_PADDING_BYTES {
             return 0;
         }
@@ -499,13 +500,15 @@ mod tests {
     }
 
     #[test]
-    fn long_padding_and_moves_of_long_strings_are_heavy() {
+    fn long_padding_and_moves_of_long_flat_strings_are_heavy() {
         let machine = &mut Machine::new(1, &[]);
-        run(machine, "SETRANGE k 999999 x");
+        work_within(machine, Gate::StringPieces.level() - 1, "SETRANGE k 999999 x", usize::MAX);
+        run(machine, "SETRANGE {k}pieces 999999 x");
         let is_heavy = |line| machine.is_heavy(&entry(line, line, 99), 50_000);
         assert!(is_heavy("SETRANGE {k}new 999999 x") && is_heavy("SETBIT k 16000000 1"));
         assert!(!is_heavy("SETRANGE k 999999 y"), "the string has that length");
         assert!(is_heavy("MOVE k 1") && !is_heavy("MOVE {k}new 1"));
+        assert!(!is_heavy("MOVE {k}pieces 1"));
 
         let mut pack = compound::begin(true, 0);
         compound::add(&mut pack, b"new", command("SETRANGE new 99999999 x").as_args());

@@ -1,9 +1,9 @@
 //! The trees of large collections in a snapshot.
 //!
 //! A tree is written and read entry by entry, in slices, so neither side holds it as one string.
-//! [`super`] has the format of an entry. A body piece may end at any byte. The writer then encodes
-//! the unfinished entry again in its next call, and skips the bytes that it has written; the
-//! snapshot's copy of the tree never changes. The reader buffers an unfinished entry.
+//! [`super`] has the format of an entry. A body piece may end at any byte
+//! (`values/slice_writer.rs`), since the snapshot's copy of the tree never changes. The reader
+//! buffers an unfinished entry.
 //!
 //! The reader's bytes come from a disk or a peer, so damage gives [`Malformed`].
 
@@ -15,6 +15,7 @@ use crate::args::{Malformed, Reader};
 use crate::hashing::KeyHasher;
 use crate::keyspace::{OldItem, Written};
 use crate::values::element::{Element, LONG, payload_len};
+use crate::values::slice_writer::SliceWriter;
 use crate::values::stream::row_width;
 use crate::values::{Kind, Large};
 
@@ -35,70 +36,42 @@ pub(super) fn write(
     // The body's length, which is known at the end.
     out.extend_from_slice(&[0; 4]);
     let start = out.len();
-    let mut rest = Rest { out, limit, skipped: written.bytes, bytes: written.bytes };
+    let mut slice = SliceWriter::new(out, limit, written.bytes);
     let mut entries = written.entries;
     let mut continues = true;
     if entries == 0 {
-        continues = rest.put(old.body);
+        continues = slice.put(old.body);
         entries += usize::from(continues);
     }
     if continues {
-        // The key has ended in this call. Otherwise `rest` continues a begun entry.
+        // The key has ended in this call. Otherwise `slice` continues a begun entry.
         if written.entries == 0 {
-            rest.begin();
+            slice.begin_entry();
         }
         let is_scored = has_scores(large.kind());
         large.visit(entries - 1, |word, entry| {
-            let is_whole = (!is_scored || rest.put(&word.to_le_bytes()))
-                && entry.iter().all(|element| rest.put_element(*element));
+            let is_whole = (!is_scored || slice.put(&word.to_le_bytes()))
+                && entry.iter().all(|element| put_element(&mut slice, *element));
             if is_whole {
                 entries += 1;
-                rest.begin();
+                slice.begin_entry();
             }
             is_whole
         });
     }
-    let bytes = rest.bytes;
+    let bytes = slice.written();
     let body = length(out.len() - start).to_le_bytes();
     out[length_at..start].copy_from_slice(&body);
     Written { entries, bytes }
 }
 
-/// Writes an entry that may be partly written already.
-struct Rest<'a> {
-    out: &'a mut Vec<u8>,
-    limit: usize,
-    /// Bytes of this entry that remain to be skipped.
-    skipped: usize,
-    /// Bytes of this entry written so far.
-    bytes: usize,
-}
-
-impl Rest<'_> {
-    /// Starts the next entry.
-    fn begin(&mut self) {
-        self.skipped = 0;
-        self.bytes = 0;
-    }
-
-    /// Writes as many of the next bytes as fit; returns whether all are written.
-    fn put(&mut self, bytes: &[u8]) -> bool {
-        let skipped = self.skipped.min(bytes.len());
-        self.skipped -= skipped;
-        let rest = &bytes[skipped..];
-        let taken = rest.len().min(self.limit - self.out.len());
-        self.out.extend_from_slice(&rest[..taken]);
-        self.bytes += taken;
-        taken == rest.len()
-    }
-
-    fn put_element(&mut self, element: Element<'_>) -> bool {
-        let mut buffer = [0; 8];
-        let (code, payload) = element.encode(&mut buffer);
-        self.put(&[code])
-            && (code != LONG || self.put(&length(payload.len()).to_le_bytes()))
-            && self.put(payload)
-    }
+/// Writes as much of an element as fits; returns whether all is written.
+fn put_element(slice: &mut SliceWriter<'_>, element: Element<'_>) -> bool {
+    let mut buffer = [0; 8];
+    let (code, payload) = element.encode(&mut buffer);
+    slice.put(&[code])
+        && (code != LONG || slice.put(&length(payload.len()).to_le_bytes()))
+        && slice.put(payload)
 }
 
 /// A tree that is being read.
@@ -179,7 +152,7 @@ impl OpenTree {
 fn has_scores(kind: Kind) -> bool {
     match kind {
         Kind::SortedSet | Kind::ExpiringHash | Kind::Stream => true,
-        Kind::Hash | Kind::List | Kind::Set | Kind::Json => false,
+        Kind::Hash | Kind::List | Kind::Set | Kind::Json | Kind::LongString => false,
     }
 }
 
@@ -192,7 +165,7 @@ fn read_entry<'a>(reader: &mut Reader<'a>, kind: Kind) -> Result<Option<Entry<'a
     let Some(word) = word else { return Ok(None) };
     let mut width = match kind {
         Kind::Hash | Kind::Stream => 2,
-        Kind::List | Kind::Set | Kind::SortedSet | Kind::Json => 1,
+        Kind::List | Kind::Set | Kind::SortedSet | Kind::Json | Kind::LongString => 1,
         // An entry with the score 0 is a field with its value. Any other is a field with its expiry
         // as the score.
         Kind::ExpiringHash => 1 + usize::from(word == 0),

@@ -10,11 +10,16 @@
 
 use flotilla_rdb::{Kind, Piece};
 
+use super::StringView;
 use super::stream::StreamEncoder;
 
 /// A command ends at this number of entries, or once its arguments have this many bytes.
 const ENTRIES_PER_COMMAND: usize = 1_000;
 const BYTES_PER_COMMAND: usize = 256 << 10;
+
+/// The most bytes of a string in one command. A longer string is a `SET` and then `SETRANGE`s,
+/// which a loader can repeat.
+pub const STRING_BYTES_PER_COMMAND: usize = 4 << 20;
 
 /// The receiver of commands.
 pub(crate) type Emit<'a> = &'a mut dyn FnMut(&[&[u8]]);
@@ -62,7 +67,9 @@ impl<'a> Encoder<'a> {
     /// Takes the next piece, and emits the commands that are complete.
     pub fn push(&mut self, piece: Piece<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
         match piece {
-            Piece::Text(text) if self.command == b"SET" => emit(&[self.command, self.key, text]),
+            Piece::Text(text) if self.command == b"SET" => {
+                self.push_string(StringView::Flat(text), emit)
+            }
             Piece::Text(text) if self.command == b"JSON.SET" => {
                 self.push_entry(&[b"$", text], emit);
             }
@@ -83,6 +90,16 @@ impl<'a> Encoder<'a> {
     pub fn finish(mut self, emit: &mut dyn FnMut(&[&[u8]])) -> Option<Vec<u8>> {
         self.end_command(emit);
         self.stream.map(|stream| stream.into_frame())
+    }
+
+    /// Emits the commands of a string.
+    pub(super) fn push_string(&self, string: StringView<'_>, emit: Emit<'_>) {
+        let len = string.len();
+        let part = |start: usize| string.bytes(start..len.min(start + STRING_BYTES_PER_COMMAND));
+        emit(&[b"SET", self.key, &part(0)]);
+        for start in (STRING_BYTES_PER_COMMAND..len).step_by(STRING_BYTES_PER_COMMAND) {
+            emit(&[b"SETRANGE", self.key, start.to_string().as_bytes(), &part(start)]);
+        }
     }
 
     /// Adds the arguments of one entry to the next command, and emits that command if it is full.

@@ -194,6 +194,20 @@ impl<'a> Hash<'a> {
         entries.filter(move |entry| self.has_entry(entry))
     }
 
+    /// The stored fields from a position on, with their values; `None` for an expired field.
+    pub(super) fn stored_entries(
+        self,
+        position: usize,
+    ) -> impl Iterator<Item = Option<[Element<'a>; 2]>> {
+        let entries = self.fields.rows().entries(position);
+        entries.map(move |(_, entry)| self.has_entry(&entry).then_some(entry))
+    }
+
+    /// The earliest expiry of a field that has not expired, in milliseconds.
+    pub(super) fn first_expiry_ms(self) -> Option<u64> {
+        self.expiries?.entries(self.expired).next().map(|(at_ms, _)| at_ms as u64)
+    }
+
     /// The field at a position, with its value. Panics if there is none. Takes linear time while
     /// expired fields wait for their purge.
     pub(crate) fn at(self, position: usize) -> [Element<'a>; 2] {

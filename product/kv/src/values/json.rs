@@ -61,7 +61,7 @@ pub(crate) fn value_of(document: Stored<'_>, level: u8) -> Owned {
 
 /// The size at which pieces are cut. The simulator shrinks the size, to cut short documents too.
 pub(crate) fn piece_bytes() -> usize {
-    Limit::JsonPieceBytes.of(PIECE_BYTES, 8)
+    Limit::PieceBytes.of(PIECE_BYTES, 8)
 }
 
 /// Whether a text from a snapshot is within the limits. The snapshot's hash vouches for the syntax.

@@ -1,4 +1,5 @@
-//! The values that are not strings: hashes, lists, sets, sorted sets, streams and [JSON](json).
+//! The values of keys: [strings](string), hashes, lists, sets, sorted sets, streams and
+//! [JSON](json).
 //!
 //! A collection has two forms. A small collection is a [packed string](packed), which the tables
 //! store, digest, snapshot and free like any string. A collection that outgrows that form becomes a
@@ -31,8 +32,10 @@ mod relocation;
 pub(crate) mod rows;
 pub(crate) mod serialize;
 pub(crate) mod set_algebra;
+pub(crate) mod slice_writer;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;
+pub(crate) mod string;
 mod texts;
 pub(crate) mod tree;
 
@@ -43,6 +46,7 @@ pub(crate) use list::ListEdit;
 pub(crate) use rows::Rows;
 pub(crate) use sorted_set::{ScoredMember, SortedSet, SortedSetEdit, sort_by_score};
 pub(crate) use stream::{StreamEdit, StreamTree};
+pub(crate) use string::{StringTree, StringView};
 
 use flotilla_json::Pieces;
 
@@ -89,6 +93,8 @@ kinds! {
     Stream = 6,
     /// A JSON document, from feature level 4 on. Its tree form is its pieces, from level 5 on.
     Json = 7,
+    /// A string in pieces, from feature level 6 on. A flat string has no kind.
+    LongString = 8,
 }
 
 impl Kind {
@@ -96,7 +102,7 @@ impl Kind {
     pub(crate) fn width(self) -> usize {
         match self {
             Self::Hash | Self::SortedSet | Self::ExpiringHash | Self::Stream => 2,
-            Self::List | Self::Set | Self::Json => 1,
+            Self::List | Self::Set | Self::Json | Self::LongString => 1,
         }
     }
 }
@@ -104,7 +110,7 @@ impl Kind {
 /// The value of a key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Value<'a> {
-    /// A string.
+    /// A flat string.
     String(&'a [u8]),
     /// A collection as a packed string, which begins with the kind.
     Packed(Kind, &'a [u8]),
@@ -113,7 +119,7 @@ pub(crate) enum Value<'a> {
 }
 
 impl Value<'_> {
-    /// The kind, if the value is a collection.
+    /// The kind, unless the value is a flat string.
     pub(crate) fn kind(&self) -> Option<Kind> {
         match self {
             Self::String(_) => None,
@@ -130,7 +136,7 @@ impl Value<'_> {
         }
     }
 
-    /// Bytes of a string or a packed document, which can be long, and which a copy can't share.
+    /// Bytes of a flat string or a packed document, which can be long, and which no copy shares.
     pub(crate) fn text_bytes(&self) -> usize {
         match self {
             Self::String(text) | Self::Packed(Kind::Json, text) => text.len(),
@@ -149,7 +155,7 @@ impl Value<'_> {
     /// The value's type in Redis's formats.
     pub(crate) fn redis_kind(&self) -> flotilla_rdb::Kind {
         match self.kind() {
-            None => flotilla_rdb::Kind::String,
+            None | Some(Kind::LongString) => flotilla_rdb::Kind::String,
             Some(Kind::Hash | Kind::ExpiringHash) => flotilla_rdb::Kind::Hash,
             Some(Kind::List) => flotilla_rdb::Kind::List,
             Some(Kind::Set) => flotilla_rdb::Kind::Set,
@@ -163,7 +169,7 @@ impl Value<'_> {
 /// An owned value outside the tables. A large collection shares its tree, copy on write.
 #[derive(Clone, Debug)]
 pub(crate) enum Owned {
-    /// A string.
+    /// A flat string.
     String(Vec<u8>),
     /// A collection as a packed string.
     Packed(Kind, Vec<u8>),
@@ -193,7 +199,7 @@ impl Owned {
 
 pub(crate) use relocation::Relocate;
 
-/// A collection that has outgrown a packed string.
+/// A value that has outgrown one run of bytes.
 #[derive(Clone, Debug)]
 pub(crate) enum Large {
     /// A hash.
@@ -208,6 +214,8 @@ pub(crate) enum Large {
     Stream(Box<StreamTree>),
     /// A JSON document.
     Json(Box<Pieces>),
+    /// A string.
+    String(Box<StringTree>),
 }
 
 /// Changing one entry of a tree costs as much as adding this many entries to a new tree.
@@ -274,6 +282,7 @@ impl Large {
             Kind::SortedSet => Self::SortedSet(ScoredTree::default()),
             Kind::Stream => Self::Stream(Box::default()),
             Kind::Json => Self::Json(Box::new(Pieces::empty(json::piece_bytes()))),
+            Kind::LongString => Self::String(Box::default()),
         }
     }
 
@@ -287,6 +296,7 @@ impl Large {
             Self::SortedSet(_) => Kind::SortedSet,
             Self::Stream(_) => Kind::Stream,
             Self::Json(_) => Kind::Json,
+            Self::String(_) => Kind::LongString,
         }
     }
 
@@ -299,6 +309,7 @@ impl Large {
             Self::SortedSet(set) => set.entries_tree().len(),
             Self::Stream(stream) => stream.rows_len(),
             Self::Json(pieces) => pieces.count(),
+            Self::String(string) => string.count(),
         }
     }
 
@@ -306,6 +317,7 @@ impl Large {
     pub(crate) fn elements(&self) -> usize {
         match self {
             Self::Json(pieces) => pieces.text_len() / json::ELEMENT_BYTES,
+            Self::String(string) => string.len() / string::BYTES_PER_ELEMENT,
             _ => self.len(),
         }
     }
@@ -321,6 +333,7 @@ impl Large {
             Self::Json(pieces) => {
                 Sums { bytes: pieces.memory_bytes() as u64, digest: pieces.digest() }
             }
+            Self::String(string) => string.sums(),
         }
     }
 
@@ -367,6 +380,9 @@ impl Large {
             Self::Json(pieces) => {
                 pieces.texts_from(position).all(|text| visitor(0, &[Element::Text(text)]))
             }
+            Self::String(string) => {
+                string.pieces_from(position).all(|text| visitor(0, &[Element::Text(text)]))
+            }
         };
     }
 
@@ -393,8 +409,14 @@ impl Large {
             (Self::SortedSet(set), &[member]) => set.push_loaded(hasher, word, member),
             (Self::Stream(stream), row) => stream.push_loaded(word, row),
             (Self::Json(pieces), &[Element::Text(text)]) => pieces.push(text).ok(),
+            (Self::String(string), &[Element::Text(text)]) => string.push_loaded(text),
             (
-                Self::Hash(_) | Self::Set(_) | Self::List(_) | Self::SortedSet(_) | Self::Json(_),
+                Self::Hash(_)
+                | Self::Set(_)
+                | Self::List(_)
+                | Self::SortedSet(_)
+                | Self::Json(_)
+                | Self::String(_),
                 _,
             ) => None,
         }
@@ -430,7 +452,7 @@ impl Large {
     }
 
     /// The trees with one and with two elements per entry, in a fixed order. A stream's consumer
-    /// groups and producers, and a JSON document's pieces, have no journals.
+    /// groups and producers, and the pieces of a JSON document or a string, have no journals.
     fn trees(
         &mut self,
     ) -> (impl Iterator<Item = &mut Tree<1>>, impl Iterator<Item = &mut Tree<2>>) {
@@ -446,7 +468,7 @@ impl Large {
                 (Some(by_score), [Some(by_member), None])
             }
             Self::Stream(stream) => (None, [Some(stream.entries_tree_mut()), None]),
-            Self::Json(_) => (None, [None, None]),
+            Self::Json(_) | Self::String(_) => (None, [None, None]),
         };
         (narrow.into_iter(), wide.into_iter().flatten())
     }
@@ -460,6 +482,7 @@ impl Large {
             Self::SortedSet(set) => set.free_step(),
             Self::Stream(stream) => stream.free_step(),
             Self::Json(pieces) => pieces.free_step(),
+            Self::String(string) => string.free_step(),
         }
     }
 }

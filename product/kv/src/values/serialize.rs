@@ -2,7 +2,8 @@
 //!
 //! A value becomes its type's byte and its content. The caller adds the key and its expiry, or the
 //! footer of a `DUMP`. The crate `flotilla-rdb` has the basic encodings, and the parser.
-//! `serialize/stream.rs` writes streams.
+//! This file writes the head of a value, and `serialize/entries.rs` the entries, in slices if the
+//! caller wants that. `serialize/stream.rs` writes streams.
 //!
 //! The serializer chooses an old and plain type wherever that loses nothing, so that many servers
 //! can read the result. If the target [`Server`] has no type for some property of the value, the
@@ -11,6 +12,7 @@
 //! Expired hash fields are left out, and times are converted from the shard's clock to the time of
 //! day. `DUMP` may run in the log, so the bytes must be the same on all replicas.
 
+mod entries;
 mod stream;
 
 use flotilla_rdb::VALKEY_VERSION;
@@ -18,8 +20,12 @@ use flotilla_rdb::write::{self, Type};
 
 use super::json::json_of;
 use super::stream::stream_of;
-use super::{Element, Hash, Kind, Set, SortedSet, Value, list};
+use super::{Hash, Kind, Set, SortedSet, StringView, Value, list};
 use crate::hashing::KeyHasher;
+
+pub(crate) use entries::Remainder;
+
+const OPENS: &str = "a value opens as its own kind";
 
 /// The format version of Redis 5.0, which has all plain types.
 const VERSION: u16 = 9;
@@ -126,7 +132,7 @@ pub(crate) struct Serializer<'a> {
     pub(crate) wall_ms: &'a dyn Fn(u64) -> u64,
     /// The most entries of a collection.
     pub(crate) elements_max: usize,
-    /// The most bytes of the output. Strings and packed JSON documents are not checked.
+    /// The most bytes of the output. Flat strings and packed JSON documents are not checked.
     pub(crate) bytes_max: usize,
     /// The properties that the written values have lost. The caller takes them.
     pub(crate) losses: Vec<Loss>,
@@ -160,148 +166,101 @@ impl<'a> Serializer<'a> {
     /// Appends type and value; returns the format version that the type requires. After an error,
     /// `out` may have a part of the value.
     pub(crate) fn write(&mut self, value: Value<'_>, out: &mut Vec<u8>) -> Result<u16, Excess> {
-        const OPENS: &str = "a value opens as its own kind";
-        let kind = match value {
-            Value::String(text) => {
-                out.push(Type::String as u8);
-                write::text(text, out);
-                return Ok(VERSION);
-            }
-            Value::Packed(kind, _) => kind,
-            Value::Large(large) => large.kind(),
+        let (version, mut remainder) = self.begin(value, usize::MAX, out)?;
+        // `begin` has checked the length of a text or a stream.
+        let limit = match value.kind() {
+            None | Some(Kind::LongString | Kind::Json | Kind::Stream) => usize::MAX,
+            Some(_) => self.bytes_max,
         };
-        match kind {
-            Kind::List => {
-                let list = list::rows_of(value).expect(OPENS);
-                out.push(Type::List as u8);
-                self.each(list.len(), list.entries(0), out, |(_, [it]), out| element(it, out))?;
-            }
-            Kind::Set => {
-                let set = Set::of(self.hasher, value).expect(OPENS).rows();
-                out.push(Type::Set as u8);
-                self.each(set.len(), set.entries(0), out, |(_, [it]), out| element(it, out))?;
-            }
-            Kind::SortedSet => {
-                let set = SortedSet::of(self.hasher, value).expect(OPENS);
-                out.push(Type::SortedSet as u8);
-                self.each(set.len(), set.entries(0), out, |(score, member), out| {
-                    write::text(member, out);
-                    out.extend_from_slice(&score.to_le_bytes());
-                })?;
-            }
-            Kind::Hash | Kind::ExpiringHash => {
-                return self.hash(Hash::of(self.hasher, value, self.now_ms).expect(OPENS), out);
-            }
-            Kind::Json => {
-                let document = json_of(value).expect(OPENS);
-                if matches!(value, Value::Large(_)) && document.text_len() > self.bytes_max {
-                    return Err(Excess::Bytes);
-                }
-                write::json(&document.root().text(), out);
-            }
-            Kind::Stream => return self.stream(stream_of(value).expect(OPENS), out),
+        if self.resume(value, &mut remainder, limit, out) {
+            Ok(version)
+        } else {
+            Err(Excess::Bytes)
         }
-        Ok(VERSION)
     }
 
-    /// Writes a hash. Redis and Valkey have different types for a hash with expiring fields.
-    fn hash(&mut self, hash: Hash<'_>, out: &mut Vec<u8>) -> Result<u16, Excess> {
-        // The search for the earliest expiry visits all fields, which a first try on the event loop
-        // must not do.
-        self.check_count(hash.len())?;
-        let expiry = |field: Element<'_>| hash.expires_at_ms(field.text(&mut [0; 20]));
-        let pair = |[field, value]: [Element<'_>; 2], out: &mut Vec<u8>| {
-            element(field, out);
-            element(value, out);
-        };
-        let first_ms = hash.entries().filter_map(|[field, _]| expiry(field)).min();
+    /// Appends the type and the head of a value, and notes its losses. Returns the format version
+    /// that the type requires, and the remainder for [`Serializer::resume`].
+    ///
+    /// Only the head of a stream takes a pass over the entries. That pass also writes them, until
+    /// `out` has `limit` bytes.
+    pub(crate) fn begin(
+        &mut self,
+        value: Value<'_>,
+        limit: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<(u16, Remainder), Excess> {
+        let mut remainder = Remainder::default();
+        let mut version = VERSION;
+        match value.kind() {
+            None | Some(Kind::LongString) => {
+                let len = StringView::of(value).expect(OPENS).len();
+                self.check_pieces(value, len)?;
+                out.push(Type::String as u8);
+                write::length(len as u64, out);
+            }
+            Some(Kind::Json) => {
+                let len = json_of(value).expect(OPENS).text_len();
+                self.check_pieces(value, len)?;
+                write::json_head(len, out);
+                write::json_end(&mut remainder.tail);
+            }
+            Some(Kind::List) => {
+                out.push(Type::List as u8);
+                self.count(list::rows_of(value).expect(OPENS).len(), out)?;
+            }
+            Some(Kind::Set) => {
+                out.push(Type::Set as u8);
+                self.count(Set::of(self.hasher, value).expect(OPENS).len(), out)?;
+            }
+            Some(Kind::SortedSet) => {
+                out.push(Type::SortedSet as u8);
+                self.count(SortedSet::of(self.hasher, value).expect(OPENS).len(), out)?;
+            }
+            Some(Kind::Hash | Kind::ExpiringHash) => {
+                let hash = Hash::of(self.hasher, value, self.now_ms).expect(OPENS);
+                version = self.hash_type(hash, out);
+                self.count(hash.len(), out)?;
+            }
+            Some(Kind::Stream) => return self.stream(stream_of(value).expect(OPENS), limit, out),
+        }
+        Ok((version, remainder))
+    }
+
+    /// Writes the type of a hash, and returns the version that it requires. Redis and Valkey have
+    /// different types for a hash with expiring fields.
+    fn hash_type(&mut self, hash: Hash<'_>, out: &mut Vec<u8>) -> u16 {
+        let first_ms = hash.first_expiry_ms();
         match (first_ms, self.server) {
             (None, _) | (_, Server::Redis7) => {
                 self.losses.extend(first_ms.map(|_| Loss::FieldExpiry));
                 out.push(Type::Hash as u8);
-                self.each(hash.len(), hash.entries(), out, pair)?;
-                return Ok(VERSION);
+                VERSION
             }
             (Some(first_ms), Server::Redis74 | Server::Redis8 | Server::Redis88) => {
                 out.push(Type::ExpiringHash as u8);
                 out.extend_from_slice(&(self.wall_ms)(first_ms).to_le_bytes());
-                self.each(hash.len(), hash.entries(), out, |entry, out| {
-                    // Redis stores a time relative to the earliest one, plus 1, since 0 means no
-                    // expiry.
-                    write::length(expiry(entry[0]).map_or(0, |at_ms| at_ms - first_ms + 1), out);
-                    pair(entry, out);
-                })?;
-                return Ok(Loss::FieldExpiry.version());
+                Loss::FieldExpiry.version()
             }
             (Some(_), Server::Valkey90 | Server::Valkey9) => {
                 out.push(Type::ValkeyExpiringHash as u8);
-                self.each(hash.len(), hash.entries(), out, |entry, out| {
-                    pair(entry, out);
-                    // Valkey stores -1 for no expiry.
-                    let at_ms = expiry(entry[0]).map_or(u64::MAX, self.wall_ms);
-                    out.extend_from_slice(&at_ms.to_le_bytes());
-                })?;
+                self.server.version()
             }
         }
-        Ok(self.server.version())
     }
 
-    /// Fails if a collection has too many entries.
-    fn check_count(&self, count: usize) -> Result<(), Excess> {
-        if count > self.elements_max { Err(Excess::Elements) } else { Ok(()) }
+    /// Fails if a text of this length is in pieces, and too long.
+    fn check_pieces(&self, value: Value<'_>, len: usize) -> Result<(), Excess> {
+        let is_in_pieces = matches!(value, Value::Large(_));
+        if is_in_pieces && len > self.bytes_max { Err(Excess::Bytes) } else { Ok(()) }
     }
 
-    /// Writes a count, and then the entries, as long as they are within the limits.
-    fn each<E>(
-        &self,
-        count: usize,
-        entries: impl Iterator<Item = E>,
-        out: &mut Vec<u8>,
-        write: impl Fn(E, &mut Vec<u8>),
-    ) -> Result<(), Excess> {
-        self.check_count(count)?;
+    /// Writes the number of a collection's entries, unless they are too many.
+    fn count(&self, count: usize, out: &mut Vec<u8>) -> Result<(), Excess> {
+        if count > self.elements_max {
+            return Err(Excess::Elements);
+        }
         write::length(count as u64, out);
-        for entry in entries {
-            write(entry, out);
-            if out.len() > self.bytes_max {
-                return Err(Excess::Bytes);
-            }
-        }
         Ok(())
-    }
-}
-
-fn element(element: Element<'_>, out: &mut Vec<u8>) {
-    write::text(element.text(&mut [0; 20]), out);
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use super::*;
-    use crate::values::hash::HashEdit;
-    use crate::values::{Collection as _, Form, packed};
-
-    #[test]
-    fn hash_above_the_limit_is_refused_before_its_earliest_expiry_is_known() {
-        let hasher = KeyHasher::new(1);
-        let mut hash = HashEdit::open(&hasher, Form::Packed(packed::empty(Kind::Hash)));
-        for field in [b"a", b"b"] {
-            hash.put([field, b"value"]);
-            hash.expire(field, 100);
-        }
-        let attempt = |elements_max| {
-            let has_seen_expiry = Cell::new(false);
-            let wall_ms = |at_ms| {
-                has_seen_expiry.set(true);
-                at_ms
-            };
-            let unlimited = Serializer::unlimited(Server::Redis8, &hasher, 0, &wall_ms);
-            let mut serializer = Serializer { elements_max, ..unlimited };
-            (serializer.hash(hash.view(0), &mut Vec::new()).is_ok(), has_seen_expiry.get())
-        };
-        assert_eq!(attempt(2), (true, true));
-        assert_eq!(attempt(1), (false, false));
     }
 }

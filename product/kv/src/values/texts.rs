@@ -10,23 +10,22 @@
 //! These functions know no clock, so they include the expired fields of a hash.
 
 use flotilla_json::Stored;
-use flotilla_rdb::Piece;
 
 use super::element::{Digits, Element};
 use super::encode::{Encoder, score_text};
 use super::hash::packed_fields;
 use super::sorted_set::{score_of, score_of_word};
 use super::stream::stream_of;
-use super::{Kind, Large, Rows, Value, packed};
-use crate::hashing::{chain, hash_words};
+use super::{Kind, Large, Rows, StringView, Value, packed};
+use crate::hashing::{chain, chain_in_parts, hash_words};
 
 impl Value<'_> {
     /// Passes to `emit` the commands that add this value to a new key, without any expiry. A stream
     /// has its own commands.
     pub(crate) fn adding_commands(&self, key: &[u8], emit: &mut dyn FnMut(&[&[u8]])) {
         let mut encoder = Encoder::new(key, self.redis_kind());
-        if let Self::String(text) = *self {
-            encoder.push(Piece::Text(text), emit);
+        if let Some(string) = StringView::of(*self) {
+            encoder.push_string(string, emit);
         }
         self.each_entry(&mut |entry| encoder.push_entry(entry, emit));
         encoder.finish(emit);
@@ -38,7 +37,7 @@ impl Value<'_> {
         if let Some(stream) = stream_of(*self) {
             return stream.contents_digest();
         }
-        let Self::String(value) = *self else {
+        let Some(string) = StringView::of(*self) else {
             let is_list = self.kind() == Some(Kind::List);
             let mut sum = 0_u64;
             self.each_entry(&mut |entry| {
@@ -48,7 +47,7 @@ impl Value<'_> {
             });
             return sum;
         };
-        chain(0, value)
+        chain_in_parts(0, string.len(), |range| string.bytes(range))
     }
 
     /// Passes the texts of each entry of a collection to `visitor`, in the order in which commands
@@ -68,7 +67,9 @@ impl Value<'_> {
             }
         };
         match *self {
-            Self::String(_) | Self::Packed(Kind::Stream, _) | Self::Large(Large::Stream(_)) => {}
+            Self::String(_)
+            | Self::Packed(Kind::Stream | Kind::LongString, _)
+            | Self::Large(Large::Stream(_) | Large::String(_)) => {}
             Self::Packed(Kind::Json, packed) => visitor(&[b"$", &packed[1..]]),
             Self::Large(Large::Json(pieces)) => {
                 visitor(&[b"$", &Stored::Pieces(pieces).root().text()]);

@@ -41,6 +41,9 @@ use journal::Role;
 /// Tests use small nodes to get deep trees.
 const LEAF_BYTES: usize = if cfg!(test) { 200 } else { 1 << 10 };
 
+/// The long texts that fill a leaf with sort words.
+pub(crate) const LONG_TEXTS_PER_LEAF: usize = LEAF_BYTES / size_of::<Arc<[u8]>>();
+
 /// A leaf with more entries is split, however short they are.
 const LEAF_ENTRIES: usize = 128;
 

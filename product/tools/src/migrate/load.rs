@@ -8,7 +8,7 @@
 //! |---|---|
 //! | a string, or the start of a collection | overwrites the string, or first deletes the collection |
 //! | more elements of a list | first trims the list to the earlier elements |
-//! | more of a hash, set or sorted set | writes the same elements again |
+//! | more of a string, hash, set or sorted set | writes the same bytes or elements again |
 //! | more of a stream, as a transaction | finds all or none of these entries, and ignores duplicates |
 //!
 //! Imports and restores call [`Loader::key`] for each key, and then [`Loader::finish`]. Each
@@ -25,7 +25,7 @@ use flotilla_resp::{Value, encode_command, parse_value};
 use flotilla_shard::{SLOTS, slot_of};
 
 use super::filter::KeyFilter;
-use super::serialized::Serialized;
+use super::serialized::{Serialized, is_whole_string};
 use crate::restore::Pipe;
 use crate::view::ClusterView;
 
@@ -145,10 +145,7 @@ impl Loader {
         let connections = &mut self.connections;
         let at = connections.by_slot[slot];
         let is_new = self.written.as_mut().is_some_and(|keys| keys.insert((database, name)));
-        if key.kind == Kind::String && key.expires_at_ms.is_none() {
-            let add = &mut |set: &[&[u8]]| connections.add_to_mset(slot, database, &set[1..]);
-            return value.commands(key, add);
-        } else if !is_new {
+        if key.kind != Kind::String && !is_new {
             // An earlier source may have a string of this name that still waits in the slot's
             // `MSET`. That string must go first, or it would overwrite this value.
             connections.end_mset(slot)?;
@@ -164,6 +161,13 @@ impl Loader {
         let mut is_begun = false;
         let mut is_in_transaction = false;
         value.commands(key, &mut |words| {
+            if key.expires_at_ms.is_none() && is_whole_string(words) {
+                return connections.add_to_mset(slot, database, &words[1..]);
+            }
+            // As above, for a string that is no part of an `MSET`.
+            if key.kind == Kind::String && !is_begun && !is_new {
+                connections.end_mset(slot)?;
+            }
             // A large key goes on in the next batch, which must be safe to repeat by itself.
             if is_begun && connections.batch(at).bytes() >= 2 * BATCH_BYTES {
                 if is_in_transaction {

@@ -7,14 +7,16 @@
 //! | type | commands |
 //! |---|---|
 //! | string | one `SET`, with `PXAT` if the key expires |
+//! | long string | `SET`, and `SETRANGE` for each further 4 MiB |
 //! | small stream | one `RESTORE` |
 //! | large stream | `RESTORE` of its *frame*, which is the stream without its entries, and then the entries |
 //! | any other | commands that add the elements |
 //!
-//! For all types but strings, `PEXPIREAT` comes last.
+//! Except after a lone `SET`, `PEXPIREAT` comes last. So a key that expires meanwhile leaves no
+//! part behind.
 
 use anyhow::Context as _;
-use flotilla_kv::{ArgsBuf, Encoder};
+use flotilla_kv::{ArgsBuf, Encoder, STRING_BYTES_PER_COMMAND};
 use flotilla_rdb::{JSON_TYPE, Key, Kind, Payload, Piece, Reader};
 
 use super::buckets::Bucket;
@@ -41,7 +43,17 @@ impl Serialized<'_, '_> {
         let at = key.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
         let at = at.as_ref().map(String::as_bytes);
         if let (Kind::String, Some(at)) = (key.kind, at) {
-            return self.encode(key, &mut |set| emit(&[set, &[b"PXAT", at]].concat())).map(drop);
+            let mut has_expiry = false;
+            self.encode(key, &mut |words| {
+                if !is_whole_string(words) {
+                    return emit(words);
+                }
+                has_expiry = true;
+                emit(&[words, &[b"PXAT", at]].concat())
+            })?;
+            if has_expiry {
+                return Ok(());
+            }
         } else if key.kind == Kind::Stream {
             self.stream(key, emit)?;
         } else {
@@ -118,6 +130,11 @@ struct Payloads {
     whole: Option<Vec<u8>>,
     /// The stream without its entries.
     frame: Option<Vec<u8>>,
+}
+
+/// Whether a command of [`Serialized::commands`] is a `SET` that no `SETRANGE` can follow.
+pub(super) fn is_whole_string(words: &[&[u8]]) -> bool {
+    matches!(words, [b"SET", _, value] if value.len() < STRING_BYTES_PER_COMMAND)
 }
 
 /// The name of a type that a cluster holds. JSON is the only such type of a module.

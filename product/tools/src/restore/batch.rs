@@ -1,8 +1,8 @@
 //! Batches of restored keys, with what the cluster must answer about each.
 //!
-//! A restore reads every key back. An [`Item`] keeps what `verify.rs` needs for that: a string's
-//! whole value, but of any other type only a digest, which the cluster computes too. So a large
-//! collection does not travel a second time.
+//! A restore reads every key back. An [`Item`] keeps what `verify.rs` needs for that: a short
+//! string's whole value, but of any other value only a digest, which the cluster computes too. So a
+//! large value does not travel a second time.
 
 use flotilla_kv::SnapshotItem;
 
@@ -43,10 +43,10 @@ pub(crate) struct Item {
 /// The expected value.
 #[derive(Clone, Debug)]
 pub(crate) enum ItemValue {
-    /// A string.
+    /// A short string.
     String(Vec<u8>),
-    /// A collection.
-    Collection {
+    /// Any other value.
+    Digest {
         /// The expected reply to `FLOTILLA DIGEST`.
         digest: String,
         /// The earliest expiry time of a hash field, in Unix milliseconds.
@@ -64,13 +64,13 @@ impl Default for ItemValue {
 
 impl Item {
     fn new(item: &SnapshotItem<'_>) -> anyhow::Result<Self> {
-        let value = if item.kind() == "string" {
+        let value = if item.kind() == "string" && item.bytes() <= BYTES {
             let mut value = Vec::new();
-            // A string's only command is `SET key value`.
+            // A short string's only command is `SET key value`.
             item.commands(&mut |set| value = set[2].to_vec());
             ItemValue::String(value)
         } else {
-            ItemValue::Collection {
+            ItemValue::Digest {
                 digest: format!("{:016x}", item.contents_digest()),
                 changes_at_ms: item.first_field_expires_at_ms(),
                 stream: StreamState::of_item(item)?,

@@ -47,7 +47,7 @@ impl Tally {
         self.there.add_digest(item.bytes, item.key_digest);
         // A hash is gone once its last field has expired.
         let has_expiring_field =
-            matches!(item.value, ItemValue::Collection { changes_at_ms: Some(_), .. });
+            matches!(item.value, ItemValue::Digest { changes_at_ms: Some(_), .. });
         self.expiring_keys += u64::from(item.expires_at_ms.is_some() || has_expiring_field);
     }
 
@@ -80,12 +80,12 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
             in_database(item, requests, |requests| {
                 match item.value {
                     ItemValue::String(_) => requests.push(&[b"GET", &item.key]),
-                    ItemValue::Collection { .. } => {
+                    ItemValue::Digest { .. } => {
                         requests.push(&[b"FLOTILLA", b"DIGEST", &item.key]);
                     }
                 }
                 requests.push(&[b"PEXPIRETIME", &item.key]);
-                if let ItemValue::Collection { stream: Some(_), .. } = item.value {
+                if let ItemValue::Digest { stream: Some(_), .. } = item.value {
                     requests.push(&[b"XINFO", b"STREAM", &item.key, b"FULL", b"COUNT", b"1"]);
                 }
             });
@@ -112,7 +112,7 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
 fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
     let value = &replies[0];
     let expiry = &replies[1];
-    if let ItemValue::Collection { changes_at_ms: Some(at), .. } = wanted.value
+    if let ItemValue::Digest { changes_at_ms: Some(at), .. } = wanted.value
         && at <= wall_ms() + CLOCK_SKEW_MS
         && matches!(value, Value::Bulk(_))
     {
@@ -140,10 +140,10 @@ fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
                 wanted.len()
             );
         }
-        ItemValue::Collection { digest, .. } if value != digest.as_bytes() => {
+        ItemValue::Digest { digest, .. } if value != digest.as_bytes() => {
             bail!("its value differs from the backup");
         }
-        ItemValue::Collection { stream: Some(state), .. } => match &replies[2] {
+        ItemValue::Digest { stream: Some(state), .. } => match &replies[2] {
             Value::Error(_) if wanted.has_expired(wall_ms() + CLOCK_SKEW_MS) => return Ok(false),
             Value::Error(error) => bail!("XINFO fails with {error}"),
             info => ensure!(
@@ -181,7 +181,7 @@ mod tests {
         assert!(is_there(&plain, &[bulk("x"), there.clone()]).expect("it is as it should be"));
         let collection = |digest: &str| {
             let (digest, stream) = (digest.into(), None);
-            let value = ItemValue::Collection { digest, changes_at_ms: None, stream };
+            let value = ItemValue::Digest { digest, changes_at_ms: None, stream };
             Item { value, ..item("", None) }
         };
         assert!(is_there(&collection("7f"), &[bulk("7f"), there.clone()]).expect("it is"));
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn stream_with_equal_digest_and_other_counters_is_not_restored() {
         let (digest, stream) = ("7f".to_owned(), Some(StreamState::default()));
-        let value = ItemValue::Collection { digest, changes_at_ms: None, stream };
+        let value = ItemValue::Digest { digest, changes_at_ms: None, stream };
         let wanted = Item { value, ..item("", None) };
         let is_restored = |duplicates| {
             let info = vec![Value::Bulk("iids-duplicates".into()), Value::Integer(duplicates)];
@@ -219,11 +219,8 @@ mod tests {
     #[test]
     fn hash_may_be_missing_only_if_all_its_fields_are_due() {
         let outcome = |emptied_at_ms: Option<u64>, reply: Value| {
-            let value = ItemValue::Collection {
-                digest: "7f".to_owned(),
-                changes_at_ms: Some(1),
-                stream: None,
-            };
+            let value =
+                ItemValue::Digest { digest: "7f".to_owned(), changes_at_ms: Some(1), stream: None };
             let wanted = Item { emptied_at_ms, value, ..Item::default() };
             let expiry = if reply == Value::Null { -2 } else { -1 };
             is_there(&wanted, &[reply, Value::Integer(expiry)]).ok()
@@ -237,8 +234,7 @@ mod tests {
     #[test]
     fn hash_with_an_expiring_field_counts_as_expiring() {
         let expiring_keys = |changes_at_ms| {
-            let value =
-                ItemValue::Collection { digest: String::new(), changes_at_ms, stream: None };
+            let value = ItemValue::Digest { digest: String::new(), changes_at_ms, stream: None };
             let mut tally = Tally::default();
             tally.add(&Item { value, ..Item::default() });
             tally.expiring_keys

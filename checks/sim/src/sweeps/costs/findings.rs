@@ -52,22 +52,13 @@ struct Exception {
     reason: &'static str,
 }
 
-const EXCEPTIONS: &[Exception] = &[
-    Exception {
-        case: "a long string",
-        scenes: "string",
-        commands: "rename renamenx set",
-        rules: &[Rule::Growth],
-        reason: "the replicas' digest hashes each string that a command moves or replaces",
-    },
-    Exception {
-        case: "many commands that each build a large value or reply, such as `SETRANGE` or `COPY`",
-        scenes: "padding copies bitmaps replies unions",
-        commands: "transaction script",
-        rules: &[Rule::Memory, Rule::Turn, Rule::Work],
-        reason: "a transaction or script is admitted whole, before its values and replies exist",
-    },
-];
+const EXCEPTIONS: &[Exception] = &[Exception {
+    case: "many commands that each build a large value or reply, such as `SETRANGE` or `COPY`",
+    scenes: "padding copies bitmaps replies unions",
+    commands: "transaction script",
+    rules: &[Rule::Memory, Rule::Turn, Rule::Work],
+    reason: "a transaction or script is admitted whole, before its values and replies exist",
+}];
 
 /// The exceptions as the rows of a Markdown table: case, requests, broken rules and reason.
 pub fn exception_rows() -> String {

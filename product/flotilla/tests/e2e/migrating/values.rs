@@ -26,6 +26,9 @@ struct Sample {
 fn sample(kind: &str) -> Sample {
     let (element, finish, reads, unordered) = match kind {
         "String" => ("APPEND key #\0", "", "GET key", 0),
+        "LongString" => {
+            ("SETRANGE key #000 #", "SETRANGE key 4200000 end", "STRLEN key;DIGEST key", 0)
+        }
         "List" => ("RPUSH key # e#", "", "LRANGE key 0 -1", 0),
         "Set" => ("SADD key # m#", "", "SMEMBERS key", 1),
         "SortedSet" => {

@@ -3,15 +3,21 @@
 //! Every replica runs the command from its log. The result has the length of the longest source; a
 //! shorter or missing source counts as padded with zeros. The result is complete before the
 //! destination changes, so the destination may be a source, and an error changes nothing.
-//! [`SOURCE_BYTES_MAX`] bounds the work.
+//! The command combines one piece of all sources at a time, so it needs memory only for its result.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::ops::Range;
 
 use flotilla_resp::encode;
 
 use crate::args::Args;
 use crate::execute::options::Keyword;
-use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, record_work};
+use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, check_work, record_work};
 use crate::level::Gate;
 use crate::limits::SOURCE_BYTES_MAX;
+use crate::values::string::{needs_pieces, piece_bytes};
+use crate::values::{StringTree, StringView};
 
 const NOT_OF_SEVERAL: Failure =
     Failure::Text(b"ERR BITOP NOT must be called with a single source key.");
@@ -48,6 +54,23 @@ impl Operation {
             b"one" => Self::One,
             _ => return None,
         })
+    }
+
+    /// Combines a range of bytes that the longest source has. `others` must be sorted by falling
+    /// length.
+    fn apply_to_range(
+        self,
+        first: StringView<'_>,
+        others: &[StringView<'_>],
+        range: Range<usize>,
+    ) -> Vec<u8> {
+        // All sources that end before the range have the effect of one, so the work follows the
+        // total length, however many short sources there are.
+        let reaching = others.partition_point(|other| other.len() > range.start);
+        let others = others.iter().take(reaching + 1).map(|other| part_of(*other, &range));
+        let others: Vec<_> = others.collect();
+        let others: Vec<&[u8]> = others.iter().map(AsRef::as_ref).collect();
+        self.apply(&part_of(first, &range), &others, range.len())
     }
 
     /// Combines strings whose longest has `len` bytes. `Not` has no `others`.
@@ -87,6 +110,11 @@ impl Operation {
     }
 }
 
+/// The bytes that a source has in a range.
+fn part_of<'a>(source: StringView<'a>, range: &Range<usize>) -> Cow<'a, [u8]> {
+    source.bytes(range.start..range.end.min(source.len()))
+}
+
 /// Combines each source into `result`, as far as the source reaches.
 fn merge(mut result: Vec<u8>, sources: &[&[u8]], combine: impl Fn(u8, u8) -> u8) -> Vec<u8> {
     for source in sources {
@@ -123,28 +151,44 @@ pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         }
         _ => {}
     }
+    let has_pieces = Gate::StringPieces.is_open(call.level());
     let mut sources = Vec::new();
     let mut longest: usize = 0;
     let mut total: usize = 0;
     for key in call.args.iter().skip(3) {
-        let source = call.string(key)?.map_or(&[][..], |found| found.value);
+        let source = call.string(key)?.map_or(StringView::EMPTY, |found| found.value);
         longest = longest.max(source.len());
         total += source.len();
-        if total > SOURCE_BYTES_MAX {
+        if total > SOURCE_BYTES_MAX && !has_pieces {
             return Err(SOURCES_TOO_LONG);
         }
         sources.push(source);
     }
-    record_work(total / BYTES_PER_ELEMENT);
-    let result = operation.apply(sources[0], &sources[1..], longest);
-    let destination = call.arg(2);
-    // As in Redis, an empty result deletes the destination.
-    if result.is_empty() {
-        call.remove(destination);
+    if has_pieces {
+        check_work(total / BYTES_PER_ELEMENT)?;
     } else {
-        call.state.context.generated_bytes += result.len();
+        record_work(total / BYTES_PER_ELEMENT);
+    }
+    let (first, others) = sources.split_first_mut().expect("the arity guarantees one source");
+    others.sort_by_key(|other| Reverse(other.len()));
+
+    let destination = call.arg(2);
+    if longest == 0 {
+        // As in Redis, an empty result deletes the destination.
+        call.remove(destination);
+    } else if needs_pieces(longest, call.level()) {
+        let mut result = StringTree::default();
+        for start in (0..longest).step_by(piece_bytes()) {
+            let range = start..longest.min(start + piece_bytes());
+            result.write(start, &operation.apply_to_range(*first, others, range));
+        }
+        call.check_writable(destination)?;
+        call.state.keyspace.set_pieces(call.table_of(destination), destination, result, None);
+    } else {
+        let result = operation.apply_to_range(*first, others, 0..longest);
         call.set_string(destination, &result, None);
     }
-    encode::integer(out, result.len() as i64);
+    call.state.context.generated_bytes += longest;
+    encode::integer(out, longest as i64);
     Ok(())
 }

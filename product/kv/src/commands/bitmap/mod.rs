@@ -20,14 +20,15 @@ use super::string::range::write_part;
 use crate::args::{Args, ArgsIter};
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
+use crate::execute::strings::check_read;
 use crate::execute::{
     BYTES_PER_ELEMENT, Failure, Lookup, ReadCall, WriteCall, record_work, value_max,
 };
 use crate::parse::until_nul;
+use crate::values::StringView;
 use flotilla_resp::encode;
 
-/// The number of bits in 512 MiB, which limits offsets as in Redis. [`value_max`] limits writes
-/// further.
+/// The number of bits in 512 MiB, which limits offsets as in Redis.
 const OFFSETS: u64 = 512 << 23;
 
 const NO_BIT: Failure = Failure::Text(b"ERR bit is not an integer or out of range");
@@ -35,8 +36,8 @@ const NO_OFFSET: Failure = Failure::Text(b"ERR bit offset is not an integer or o
 const NO_BIT_TO_FIND: Failure = Failure::Text(b"ERR The bit argument must be 1 or 0.");
 
 /// The bit at an offset, and the byte that contains it.
-fn bit_of(value: &[u8], offset: u64) -> (u8, u8) {
-    let byte = value.get((offset / 8) as usize).copied().unwrap_or(0);
+fn bit_of(value: StringView<'_>, offset: u64) -> (u8, u8) {
+    let byte = value.byte((offset / 8) as usize);
     (byte >> (7 - offset % 8) & 1, byte)
 }
 
@@ -56,7 +57,7 @@ pub(crate) fn setbit(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let offset = offset_of(call.arg(2), None)?;
     let bit = integer(call.arg(3)).ok().filter(|bit| matches!(bit, 0 | 1)).ok_or(NO_BIT)? as u8;
     let found = call.string(key)?;
-    let value = found.map_or(&[][..], |found| found.value);
+    let value = found.map_or(StringView::EMPTY, |found| found.value);
     let (old, byte) = bit_of(value, offset);
     let at = (offset / 8) as usize;
     // Setting a 0 beyond the end still extends the string.
@@ -89,11 +90,11 @@ pub(crate) fn bitcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
         _ => return Err(Failure::Syntax),
     };
     let found = call.string(call.arg(1))?;
-    let value = found.map_or(&[][..], |found| found.value);
+    let value = found.map_or(StringView::EMPTY, |found| found.value);
     // Two indexes before the start would both be clamped to the first bit.
     let is_reversed = part.start < 0 && part.end.is_some_and(|end| end < 0 && part.start > end);
     let bits = if is_reversed { 0..0 } else { part.bits_of(value.len()) };
-    record_work(value.len() / BYTES_PER_ELEMENT);
+    begin_scan(value, &bits)?;
     encode::integer(out, count_ones(value, bits) as i64);
     Ok(())
 }
@@ -120,8 +121,8 @@ pub(crate) fn bitpos(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
         // All bits of a missing key are 0. So the first 0 is at position 0, and a 1 gives -1.
         None => -bit,
         Some(found) => {
-            record_work(found.value.len() / BYTES_PER_ELEMENT);
             let bits = part.bits_of(found.value.len());
+            begin_scan(found.value, &bits)?;
             // Without an end, the first 0 of a range of ones is the first bit of the padding.
             let if_not_found = if part.end.is_none() && bit == 0 && !bits.is_empty() {
                 bits.end as i64
@@ -132,6 +133,18 @@ pub(crate) fn bitpos(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
         }
     };
     encode::integer(out, position);
+    Ok(())
+}
+
+/// Counts the work of going through a range of bits, and fails at a lowered limit.
+fn begin_scan(value: StringView<'_>, bits: &Range<usize>) -> Result<(), Failure> {
+    let bytes = match value {
+        // Older entries count the whole string, and their scripts must reach their limits alike.
+        StringView::Flat(text) => text.len(),
+        StringView::Pieces(_) => bits.len() / 8,
+    };
+    check_read(value, bytes)?;
+    record_work(bytes / BYTES_PER_ELEMENT);
     Ok(())
 }
 
@@ -172,37 +185,48 @@ fn mask_outside(byte: u8, at: usize, bits: &Range<usize>, others: bool) -> u8 {
 }
 
 /// Counts the 1 bits in a range that lies within the string.
-fn count_ones(value: &[u8], bits: Range<usize>) -> usize {
+fn count_ones(value: StringView<'_>, bits: Range<usize>) -> usize {
     if bits.is_empty() {
         return 0;
     }
     let first = bits.start / 8;
     let last = (bits.end - 1) / 8;
-    let edge = |at: usize| mask_outside(value[at], at * 8, &bits, false).count_ones() as usize;
+    let edge = |at: usize| mask_outside(value.byte(at), at * 8, &bits, false).count_ones() as usize;
     if first == last {
         return edge(first);
     }
-    let (words, rest) = value[first + 1..last].as_chunks::<8>();
+    edge(first) + value.parts(first + 1..last).map(ones_in).sum::<usize>() + edge(last)
+}
+
+/// Counts the 1 bits of these bytes.
+fn ones_in(bytes: &[u8]) -> usize {
+    let (words, rest) = bytes.as_chunks::<8>();
     let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
     let rest = rest.iter().map(|byte| byte.count_ones() as usize);
-    edge(first) + words.sum::<usize>() + rest.sum::<usize>() + edge(last)
+    words.sum::<usize>() + rest.sum::<usize>()
 }
 
 /// Returns the position of the first 1 (if `is_one`) or the first 0 in a range.
-fn find_bit(value: &[u8], bits: Range<usize>, is_one: bool) -> Option<usize> {
+fn find_bit(value: StringView<'_>, bits: Range<usize>, is_one: bool) -> Option<usize> {
     if bits.is_empty() {
         return None;
     }
     // Flip the bits if necessary, so that the search is always for a 1.
     let flipped = |at: usize| {
-        let byte = mask_outside(value[at], at * 8, &bits, !is_one);
+        let byte = mask_outside(value.byte(at), at * 8, &bits, !is_one);
         if is_one { byte } else { !byte }
     };
     let first = bits.start / 8;
     let last = (bits.end - 1) / 8;
     let none = if is_one { 0 } else { 0xFF };
-    let middle = value.get(first + 1..last).unwrap_or_default();
-    let skipped = middle.iter().position(|&byte| byte != none).unwrap_or(middle.len());
+    let mut skipped = 0;
+    for part in value.parts(first + 1..last) {
+        let found = part.iter().position(|&byte| byte != none);
+        skipped += found.unwrap_or(part.len());
+        if found.is_some() {
+            break;
+        }
+    }
     // Only three bytes can have the bit: the two partial ones at the edges, and the first byte
     // between them that has any such bit.
     let found = [first, first + 1 + skipped, last].into_iter().filter(|&at| at <= last);
@@ -329,9 +353,9 @@ impl Field {
     }
 
     /// The bytes that hold the field, as one integer; bytes beyond the string's end are zero.
-    fn window(self, value: &[u8]) -> u128 {
+    fn window(self, value: StringView<'_>) -> u128 {
         let Extent { at, len, .. } = self.extent();
-        let bytes = (at..at + len).map(|at| value.get(at).copied().unwrap_or(0));
+        let bytes = (at..at + len).map(|at| value.byte(at));
         bytes.fold(0, |window, byte| window << 8 | u128::from(byte))
     }
 
@@ -345,13 +369,13 @@ impl Field {
         if self.is_signed { (bits << unused) as i64 >> unused } else { (bits & self.mask()) as i64 }
     }
 
-    fn get(self, value: &[u8]) -> i64 {
+    fn get(self, value: StringView<'_>) -> i64 {
         let behind = self.extent().behind;
         self.number((self.window(value) >> behind) as u64)
     }
 
     /// The bytes that hold the field, with the field set to `number`.
-    fn with(self, value: &[u8], number: i64) -> Vec<u8> {
+    fn with(self, value: StringView<'_>, number: i64) -> Vec<u8> {
         let Extent { len, behind, .. } = self.extent();
         let mask = u128::from(self.mask()) << behind;
         let number = u128::from(number as u64) << behind & mask;
@@ -402,7 +426,7 @@ pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
     let mut actions = Actions::of(call.args);
     while let Some((field, action)) = actions.next()? {
         let found = call.string(key)?;
-        let value = found.map_or(&[][..], |found| found.value);
+        let value = found.map_or(StringView::EMPTY, |found| found.value);
         let old = field.get(value);
         // `new` is the number to store. With `OVERFLOW FAIL`, both are `None` for an overflow.
         let (new, reply) = match action {
@@ -443,7 +467,7 @@ pub(crate) fn bitfield_ro(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
         return Err(Failure::Text(b"ERR BITFIELD_RO only supports the GET subcommand"));
     }
     let found = found?;
-    let value = found.map_or(&[][..], |found| found.value);
+    let value = found.map_or(StringView::EMPTY, |found| found.value);
     encode::array_header(out, count);
     let mut actions = Actions::of(call.args);
     while let Some((field, _)) = actions.next()? {

@@ -27,7 +27,6 @@ const WRITE_BITS: Spec = Spec {
     family: Family::Bitmap,
     level: 1,
     categories: &[Category::Write, Category::Bitmap, Category::Slow],
-    difference: "Fails if the resulting string would exceed 128 MiB (Redis: 512 MiB).",
     ..WRITE
 };
 
@@ -80,7 +79,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         options_level: Some(combine::level_of_bitop),
         since: "2.6.0",
         complexity: "O(N) in the length of all sources",
-        difference: "Fails if the source strings total more than 256 MiB.",
         effect: Effect::Value,
         run: Run::Write(combine::bitop),
         events: Events::Destination(2, "set"),

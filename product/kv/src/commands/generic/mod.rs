@@ -14,7 +14,9 @@ pub(super) mod table;
 pub(crate) mod whole;
 
 use crate::execute::number::integer;
+use crate::execute::strings::check_read;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::values::StringView;
 use flotilla_resp::encode;
 
 /// `EXISTS key [key ...]`, and `TOUCH`, which counts the same.
@@ -60,7 +62,11 @@ pub(crate) fn memory_usage(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(),
 /// `flotilla restore` uses it to compare values.
 pub(crate) fn digest(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.entry(call.arg(2)) {
-        Some(entry) => encode::bulk(out, format!("{:016x}", entry.value.contents_digest())),
+        Some(entry) => {
+            StringView::of(entry.value)
+                .map_or(Ok(()), |string| check_read(string, string.len()))?;
+            encode::bulk(out, format!("{:016x}", entry.value.contents_digest()));
+        }
         None => encode::null(out),
     }
     Ok(())

@@ -14,7 +14,7 @@
 
 use crate::execute::{Failure, Lookup, ReadCall};
 use crate::parse::parse_i64;
-use crate::values::{Element, Hash, Kind, Rows, Set, SortedSet, Value, list};
+use crate::values::{Element, Hash, Kind, Rows, Set, SortedSet, StringView, Value, list};
 use flotilla_resp::encode;
 
 /// The longest string that Redis allocates together with its header, bytes.
@@ -86,11 +86,13 @@ pub(crate) fn freq(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 fn encoding_of(call: &ReadCall<'_>, value: Value<'_>) -> &'static str {
     let hasher = call.keyspace.hasher();
     match value.kind() {
-        None => match value {
-            Value::String(text) if parse_i64(text).is_some() => "int",
-            Value::String(text) if text.len() <= EMBEDDED_MAX => "embstr",
-            _ => "raw",
-        },
+        None | Some(Kind::LongString) => {
+            match StringView::of(value).and_then(StringView::short_text) {
+                Some(text) if parse_i64(&text).is_some() => "int",
+                Some(text) if text.len() <= EMBEDDED_MAX => "embstr",
+                _ => "raw",
+            }
+        }
         Some(kind @ (Kind::Hash | Kind::ExpiringHash)) => {
             match Hash::of(hasher, value, call.scope.now_ms) {
                 Some(hash)

@@ -24,7 +24,7 @@ use crate::limits::{PATTERN_KEYS_BYTES_MAX, SMALL_WORK_MAX};
 use crate::parse::double::parse_weight;
 use crate::parse::until_nul;
 use crate::scope::{Scope, SlotSet};
-use crate::values::{Hash, Kind, ListEdit, Set, SortedSet, Value, list};
+use crate::values::{Hash, Kind, ListEdit, Set, SortedSet, StringView, Value, list};
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
@@ -239,11 +239,10 @@ impl<'a> Source<'a> {
         let Some(entry) = self.keyspace.find(at, &key, self.scope.now_ms) else { return Ok(None) };
         let field = arrow.map(|at| &pattern[at + 2..]);
         Ok(match (entry.value, field) {
-            (Value::String(value), None) => Some(value.to_vec()),
+            (value, None) => StringView::of(value).map(|string| string.contiguous().into_owned()),
             (value, Some(field)) => Hash::of(self.keyspace.hasher(), value, self.scope.now_ms)
                 .and_then(|hash| hash.get(field))
                 .map(|[_, value]| value.to_vec()),
-            _ => None,
         })
     }
 

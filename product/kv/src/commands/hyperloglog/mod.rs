@@ -19,6 +19,7 @@ mod sketch;
 use super::string::range::write_part;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::limits::SOURCE_BYTES_MAX;
+use crate::values::StringView;
 use flotilla_resp::encode;
 use sketch::{Corrupted, REGISTERS, Registers, Sketch, register_of};
 
@@ -27,6 +28,10 @@ const CORRUPTED: Failure = Failure::Text(b"INVALIDOBJ Corrupted HLL object detec
 
 fn corrupted(_: Corrupted) -> Failure {
     CORRUPTED
+}
+
+fn open(string: StringView<'_>) -> Result<Sketch<'_>, Failure> {
+    string.short_text().and_then(Sketch::open).ok_or(NO_SKETCH)
 }
 
 /// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.
@@ -41,7 +46,7 @@ pub(crate) fn pfadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     let expires_at_ms = found.and_then(|found| found.expires_at_ms);
     let mut is_changed = found.is_none();
     let mut sketch = match found {
-        Some(found) => Sketch::open(found.value).ok_or(NO_SKETCH)?,
+        Some(found) => open(found.value)?,
         None => Sketch::new(),
     };
     let mut registers = call.args.iter().skip(2).map(register_of);
@@ -80,7 +85,7 @@ pub(crate) fn pfcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     let count = if call.args.len() == 2 {
         match call.string(call.arg(1))? {
             Some(found) => {
-                let sketch = Sketch::open(found.value).ok_or(NO_SKETCH)?;
+                let sketch = open(found.value)?;
                 sketch.count().ok_or(CORRUPTED)?
             }
             None => 0,
@@ -101,7 +106,7 @@ pub(crate) fn pfmerge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     let found = call.string(key)?;
     let expires_at_ms = found.and_then(|found| found.expires_at_ms);
     let mut sketch = match found {
-        Some(found) => Sketch::open(found.value).ok_or(NO_SKETCH)?,
+        Some(found) => open(found.value)?,
         None => Sketch::new(),
     };
     // As in Redis, one dense source makes the result dense.
@@ -135,7 +140,7 @@ fn union_of<'a>(
     let mut is_dense = false;
     for key in keys {
         if let Some(found) = call.string(key)? {
-            let sketch = Sketch::open(found.value).ok_or(NO_SKETCH)?;
+            let sketch = open(found.value)?;
             is_dense |= sketch.is_dense();
             union.merge(&sketch).ok_or(CORRUPTED)?;
         }

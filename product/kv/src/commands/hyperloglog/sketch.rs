@@ -128,13 +128,14 @@ impl<'a> Sketch<'a> {
 
     /// Wraps a string; `None` if its header is invalid, or a dense string has the wrong length.
     /// Sparse runs are checked only when they are read.
-    pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
+    pub(super) fn open(bytes: impl Into<Cow<'a, [u8]>>) -> Option<Self> {
+        let bytes = bytes.into();
         let (header, _) = bytes.split_at_checked(HEADER)?;
         let is_known = match header[ENCODING_AT] {
             0 => bytes.len() == DENSE_BYTES,
             form => form == 1,
         };
-        (header.starts_with(b"HYLL") && is_known).then_some(Self { bytes: bytes.into() })
+        (header.starts_with(b"HYLL") && is_known).then_some(Self { bytes })
     }
 
     /// The string as owned bytes.

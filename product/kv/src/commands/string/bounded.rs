@@ -202,7 +202,9 @@ fn add<N: Number>(
     }
     let key = call.arg(1);
     let found = call.string(key)?;
-    let before = found.map(|found| finite("value", found.value, b"ERR value cannot be Infinity"));
+    // A long string is no number, just as the empty one.
+    let text = found.map(|found| found.value.short_text().unwrap_or_default());
+    let before = text.map(|text| finite("value", &text, b"ERR value cannot be Infinity"));
     let before = before.unwrap_or(Ok(N::ZERO))?;
     // A sum can only overflow in the direction of the increment.
     let beyond = if increment < N::ZERO { Extended::Below } else { Extended::Above };

@@ -42,7 +42,10 @@ pub(crate) fn decrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
 fn add(call: &mut WriteCall<'_>, increment: i64, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let (number, expires_at_ms) = match call.string(key)? {
-        Some(found) => (parse_i64(found.value).ok_or(Failure::NotInteger)?, found.expires_at_ms),
+        Some(found) => {
+            let number = found.value.short_text().and_then(|text| parse_i64(&text));
+            (number.ok_or(Failure::NotInteger)?, found.expires_at_ms)
+        }
         None => (0, None),
     };
     let number = number.checked_add(increment).ok_or(Failure::CounterOverflow)?;
@@ -61,7 +64,8 @@ const NO_FLOAT_IN_HASH: Failure = Failure::Text(b"ERR hash value is not a float"
 pub(crate) fn incrbyfloat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let found = call.string(call.arg(1))?;
     let expires_at_ms = found.and_then(|found| found.expires_at_ms);
-    let before = found.map_or(Some(Ok(LongDouble::ZERO)), |found| LongDouble::parse(found.value));
+    let before = found
+        .map_or(Some(Ok(LongDouble::ZERO)), |found| LongDouble::parse(&found.value.short_text()?));
     let (before, increment) = before.zip(LongDouble::parse(call.arg(2))).ok_or(NO_FLOAT)?;
     let sum = before.and_then(|before| before.plus(increment?)).map_err(|_| INFINITE)?.to_text();
     call.set_string(call.arg(1), sum.as_bytes(), expires_at_ms);

@@ -12,8 +12,10 @@
 
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
+use crate::execute::strings::check_read;
 use crate::execute::{Failure, Lookup, ReadCall, check_lowered_limit, record_work, reply_max};
 use crate::limits::LCS_CELLS_MAX;
+use crate::values::StringView;
 use flotilla_resp::encode;
 
 /// The number of cells that count as the work of one element.
@@ -49,8 +51,8 @@ pub(crate) fn lcs(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     if has_length && has_indexes {
         return Err(LENGTH_AND_INDEXES);
     }
-    let one = one.map_or(&[][..], |found| found.value);
-    let other = other.map_or(&[][..], |found| found.value);
+    let one = one.map_or(StringView::EMPTY, |found| found.value);
+    let other = other.map_or(StringView::EMPTY, |found| found.value);
     // The table of Redis also has a row and a column for the empty prefixes.
     if (one.len() + 1).saturating_mul(other.len() + 1) > LCS_CELLS_MAX {
         return Err(TOO_LONG);
@@ -58,7 +60,11 @@ pub(crate) fn lcs(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     let work = one.len() * other.len() / CELLS_PER_ELEMENT;
     // Only a first try on the event loop fails here; the host then repeats the read as a job.
     check_lowered_limit(work)?;
+    check_read(one, one.len())?;
+    check_read(other, other.len())?;
     record_work(work);
+    let one = &*one.contiguous();
+    let other = &*other.contiguous();
     // The length alone needs only the last row.
     let keeps_rows = !has_length;
     let table = Table::new(one, other, keeps_rows);

@@ -18,6 +18,7 @@ pub(super) mod table;
 
 use crate::args::Args;
 use crate::execute::options::{Comparison, Condition, Expiry, Options, OptionsOf, Unit, digest};
+use crate::execute::strings::write_range;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max};
 use crate::keyspace::Found;
 use crate::parse::parse_i64;
@@ -30,8 +31,7 @@ const UNCHECKED_REPLY_BYTES: usize = 1 << 20;
 
 /// `GET key`
 pub(crate) fn get(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    value_or_null(call.string(call.arg(1))?, out);
-    Ok(())
+    value_or_null(call.string(call.arg(1))?, out)
 }
 
 /// `MGET key [key ...]`
@@ -56,7 +56,7 @@ pub(crate) fn mget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
                 return Err(Failure::ReplyTooLong);
             }
         }
-        value_or_null(found, out);
+        value_or_null(found, out)?;
     }
     if out.len() - start > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
 }
@@ -96,7 +96,7 @@ pub(crate) fn set(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     };
     // With `GET`, a value of another type fails the command here, before anything is stored.
     if options.get {
-        value_or_null(call.string(key)?, out);
+        value_or_null(call.string(key)?, out)?;
     } else if is_admitted {
         encode::ok(out);
     } else {
@@ -144,14 +144,14 @@ fn set_with_expiry(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> R
 
 /// `GETSET key value`
 pub(crate) fn getset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    value_or_null(call.string(call.arg(1))?, out);
+    value_or_null(call.string(call.arg(1))?, out)?;
     call.set_string(call.arg(1), call.arg(2), None);
     Ok(())
 }
 
 /// `GETDEL key`
 pub(crate) fn getdel(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    value_or_null(call.string(call.arg(1))?, out);
+    value_or_null(call.string(call.arg(1))?, out)?;
     call.remove(call.arg(1));
     Ok(())
 }
@@ -167,7 +167,7 @@ pub(crate) fn getex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     let before = call.string(key)?;
     if before.is_some() {
         let at_ms = new_expiry(call, options.expiry)?;
-        value_or_null(before, out);
+        value_or_null(before, out)?;
         if options.expiry != Expiry::Unspecified {
             call.set_expiry(key, at_ms);
         }
@@ -271,7 +271,7 @@ pub(crate) fn delex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 
 /// `DELIFEQ key value`
 pub(crate) fn delifeq(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let is_equal = call.string(call.arg(1))?.is_some_and(|found| found.value == call.arg(2));
+    let is_equal = call.string(call.arg(1))?.is_some_and(|found| found.value.equals(call.arg(2)));
     encode::integer(out, i64::from(is_equal && call.remove(call.arg(1))));
     Ok(())
 }
@@ -279,7 +279,7 @@ pub(crate) fn delifeq(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 /// `DIGEST key`
 pub(crate) fn digest_of(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.string(call.arg(1))? {
-        Some(found) => encode::bulk(out, digest(found.value)),
+        Some(found) => encode::bulk(out, digest(found.value)?),
         None => encode::null(out),
     }
     Ok(())
@@ -291,9 +291,14 @@ fn new_expiry(call: &WriteCall<'_>, expiry: Expiry<'_>) -> Result<Option<u64>, F
     call.expires_at_ms(unit, number).map(Some)
 }
 
-fn value_or_null(found: Option<Found<'_>>, out: &mut Vec<u8>) {
-    match found {
-        Some(found) => encode::bulk(out, found.value),
-        None => encode::null(out),
-    }
+#[inline]
+fn value_or_null(found: Option<Found<'_>>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Some(Found { value, .. }) = found else {
+        encode::null(out);
+        return Ok(());
+    };
+    write_range(value, 0..value.len(), out)
 }
+
+#[cfg(test)]
+mod tests;

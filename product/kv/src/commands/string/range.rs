@@ -12,10 +12,16 @@
 //! queue, and refuses a command whose padding exceeds its free memory. The column `padding` of the
 //! command table names the estimating function.
 
+use std::ops::Range;
+
 use crate::args::Args;
 use crate::command::{Spec, find};
 use crate::execute::number::integer;
+use crate::execute::strings::write_range;
 use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, value_max};
+use crate::rare::Branch;
+use crate::values::StringView;
+use crate::values::string::needs_pieces;
 use flotilla_resp::encode;
 
 /// `STRLEN key`
@@ -29,33 +35,36 @@ pub(crate) fn strlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 pub(crate) fn getrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let start = integer(call.arg(2))?;
     let end = integer(call.arg(3))?;
-    let found = call.string(call.arg(1))?;
-    let value = found.as_ref().map_or(&[][..], |found| found.value);
-    encode::bulk(out, part(value, start, end));
-    Ok(())
+    let value = call.string(call.arg(1))?.map_or(StringView::EMPTY, |found| found.value);
+    write_range(value, range_of(value.len(), start, end), out)
 }
 
 /// The bytes from `start` to `end`, both included, with the indexes clamped as in Redis.
-fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
-    let length = value.len() as i64;
+fn range_of(length: usize, start: i64, end: i64) -> Range<usize> {
+    let length = length as i64;
     let from_front = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
     // Two indexes before the start would both be clamped to the first byte.
     if start < 0 && end < 0 && start > end {
-        return &[];
+        return 0..0;
     }
     let start = from_front(start).max(0);
     let end = from_front(end).max(0).min(length - 1);
-    if start > end { &[] } else { &value[start as usize..=end as usize] }
+    if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
 /// `APPEND key value`
 pub(crate) fn append(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
     let tail = call.arg(2);
-    let before_bytes = call.string(key)?.map_or(0, |found| found.value.len());
+    let before = call.string(key)?.map_or(StringView::EMPTY, |found| found.value);
+    let before_bytes = before.len();
     check_length(before_bytes, tail.len())?;
-    call.check_writable(key)?;
-    let bytes = call.state.keyspace.append(call.table_of(key), key, tail, call.scope.now_ms);
+    let bytes = if ends_in_pieces(before, before_bytes + tail.len(), call.level()) {
+        write_part(call, key, before_bytes, tail)?
+    } else {
+        call.check_writable(key)?;
+        call.state.keyspace.append(call.table_of(key), key, tail, call.scope.now_ms)
+    };
     encode::integer(out, bytes as i64);
     Ok(())
 }
@@ -78,8 +87,8 @@ pub(crate) fn setrange(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
     Ok(())
 }
 
-/// Writes `patch`, which must not be empty, into a string at `offset`. Creates or extends the
-/// string if necessary, and keeps its expiry. Returns the new length.
+/// Writes `patch` into a string at `offset`. Creates or extends the string if necessary, and keeps
+/// its expiry. Returns the new length. Only `APPEND` may pass an empty patch.
 pub(crate) fn write_part(
     call: &mut WriteCall<'_>,
     key: &[u8],
@@ -89,27 +98,39 @@ pub(crate) fn write_part(
     check_length(offset, patch.len())?;
     call.check_writable(key)?;
     let found = call.string(key)?;
-    let (before_bytes, expires_at_ms) =
-        found.as_ref().map_or((0, None), |found| (found.value.len(), found.expires_at_ms));
+    let expires_at_ms = found.and_then(|found| found.expires_at_ms);
+    let before = found.map_or(StringView::EMPTY, |found| found.value);
+    let before_bytes = before.len();
+    let bytes = before_bytes.max(offset + patch.len());
+    let gap = offset.saturating_sub(before_bytes);
+    let is_in_pieces = ends_in_pieces(before, bytes, call.level());
+    // The host paces itself by the bytes that an entry creates beyond its payload.
+    call.state.context.generated_bytes += gap;
+    if is_in_pieces {
+        Branch::StringPiecesWritten.note();
+        call.state.keyspace.write_pieces(call.table_of(key), key, offset, patch, call.scope.now_ms);
+        return Ok(bytes);
+    }
     // Split the patch into the part inside the value and the part that extends it.
     let (within, beyond) = patch.split_at(before_bytes.saturating_sub(offset).min(patch.len()));
     if !within.is_empty() && !call.state.keyspace.overwrite(call.table_of(key), key, offset, within)
     {
         // The value is short, or a snapshot still needs the old one. So a changed copy replaces it.
-        let mut value = call.string(key)?.map_or_else(Vec::new, |found| found.value.to_vec());
+        let mut value = call.string(key)?.map_or_default(|found| found.value.contiguous().to_vec());
         value[offset..offset + within.len()].copy_from_slice(within);
         call.set_string(key, &value, expires_at_ms);
     }
-    let mut bytes = before_bytes;
     if !beyond.is_empty() {
-        let gap = offset.saturating_sub(before_bytes);
         let mut tail = vec![0; gap + beyond.len()];
         tail[gap..].copy_from_slice(beyond);
-        // The host paces itself by the bytes that an entry creates beyond its payload.
-        call.state.context.generated_bytes += gap;
-        bytes = call.state.keyspace.append(call.table_of(key), key, &tail, call.scope.now_ms);
+        call.state.keyspace.append(call.table_of(key), key, &tail, call.scope.now_ms);
     }
     Ok(bytes)
+}
+
+/// Whether a write that leaves a string with this length leaves it in pieces.
+fn ends_in_pieces(before: StringView<'_>, bytes: usize, level: u8) -> bool {
+    matches!(before, StringView::Pieces(_)) || needs_pieces(bytes, level)
 }
 
 /// The bytes charged to a command that copies values of unknown length, so that only a few such

@@ -40,9 +40,6 @@ const GROW_SLOWLY: Spec = Spec {
 const COUNTER: Spec =
     Spec { key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update], ..GROW_STRING };
 
-/// The limit for a string that grows in place.
-const VALUE_LIMIT: &str = "Fails if the resulting string would exceed 128 MiB (Redis: 512 MiB).";
-
 /// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
@@ -52,8 +49,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds bytes to the end of a string, creating the key if needed.",
         syntax: "key value",
         since: "2.0.0",
-        complexity: "O(N) in the length of the result",
-        difference: VALUE_LIMIT,
+        complexity: "O(N) in the length of the value",
         run: Run::Write(range::append),
         events: Events::Each(Event::Change("append")),
         shipping: Shipping::Command,
@@ -360,7 +356,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key offset value",
         since: "2.2.0",
         complexity: "O(N) in the length of the result",
-        difference: VALUE_LIMIT,
         run: Run::Write(range::setrange),
         events: Events::Each(Event::Change("setrange")),
         padding: Some(range::offset_padding::<1>),

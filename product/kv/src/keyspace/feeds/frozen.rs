@@ -10,36 +10,40 @@
 //! any replica.
 //!
 //! A cursor's `part` is the number of a table, and with `hash` names the start of a run of keys
-//! (`feed.rs`). Its `offset` counts bytes within the run. Each read returns a page of one run. All
-//! reads of a run must ask for the same size and the same `Server`, the version of Redis or Valkey
-//! whose format the file has: both decide the run's bytes.
+//! (`frozen/run.rs`). Its `offset` counts bytes within the run. Each read returns a page of one
+//! run. All reads of a run must ask for the same size and the same `Server`, the version of Redis
+//! or Valkey whose format the file has: both decide the run's bytes.
 //!
 //! # Invariants
 //! - From the cursor `released` on, a key is either unchanged since the feed began, or `saved` has
 //!   its state of that time.
 //! - A run depends on no table's layout, so another replica can continue within the run.
 
+mod run;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-use flotilla_rdb::write::KeyHeads;
 use flotilla_shard::{SLOTS, slot_of};
 
-use crate::feed::{Cursor, Page, Tag, push_item};
+use self::run::{Reading, Run};
+use crate::feed::Cursor;
 use crate::keyspace::free_queue::FreeQueue;
 use crate::keyspace::item::{Item, ItemView};
+use crate::keyspace::replaced_pieces::{ALL_PIECES, ReplacedPieces};
 use crate::keyspace::slot_table::SlotTable;
 use crate::keyspace::{DATABASES, Entry, Keyspace, TableId, Watched};
 use crate::scope::SlotSet;
-use crate::values::serialize::{Loss, Serializer, Server};
-use crate::values::{Hash, Owned, Value};
+use crate::values::serialize::{Serializer, Server};
+use crate::values::{Hash, Large, Owned, Value};
 
 /// The bytes of a saved key besides its name and value.
 const SAVED_BYTES: u64 = 128;
 /// A flush of more keys than these ends the unfinished copies, since saving them takes too long.
 const FLUSHED_KEYS_MAX: u64 = 50_000;
-/// The most bytes of the file in one item.
-const ITEM_BYTES: usize = 64 << 10;
 
 /// A key in the order of the copy: the number of its table, its hash, and its name.
 type SortKey = (u64, u64, Vec<u8>);
@@ -53,6 +57,8 @@ pub(super) struct FrozenKeys {
     saved: BTreeMap<SortKey, Saved>,
     /// The memory of `saved`, without the trees.
     bytes: u64,
+    /// The pieces that only the long strings in `saved` still have, by table and hash.
+    replaced: ReplacedPieces<(u64, u64)>,
     /// Nobody reads the keys before this cursor again.
     released: Cursor,
     /// The database of each table number at the start. A later `SWAPDB` does not affect the copy.
@@ -68,20 +74,12 @@ pub(super) struct FrozenKeys {
     last_run: Mutex<Option<Run>>,
 }
 
-/// The encoded items of neighbouring keys, from the cursor `start` to the cursor `next`.
-#[derive(Debug)]
-struct Run {
-    start: Cursor,
-    next: Cursor,
-    items: Vec<u8>,
-}
-
 /// The reason why a read of a copy has no page.
 #[derive(Debug)]
 pub(crate) enum CopyError {
     /// This replica lacks the copy.
     Lost,
-    /// A value has more elements than the read may process on the event loop.
+    /// The page takes more work than the read may do on the event loop.
     Heavy,
 }
 
@@ -90,6 +88,7 @@ impl FrozenKeys {
         Self {
             saved: BTreeMap::new(),
             bytes: 0,
+            replaced: ReplacedPieces::new(),
             released: Cursor::default(),
             databases: std::array::from_fn(|tables| keyspace.database_of(tables as u8)),
             now_ms,
@@ -112,80 +111,46 @@ impl FrozenKeys {
         }
     }
 
+    /// Records that a saved long string no longer shares these pieces with the live one.
+    pub(super) fn note_replaced(&mut self, (at, hash): Watched, key: &[u8], numbers: Range<usize>) {
+        let part = at.number().into();
+        if let Some(Some((Owned::Large(Large::String(old)), _))) =
+            self.saved.get(&(part, hash, key.to_vec()))
+        {
+            self.replaced.add((part, hash), old, numbers);
+        }
+    }
+
     /// Frees the saved keys before a cursor. Trees go to the free queue, which frees them in steps.
     pub(super) fn release_before(&mut self, cursor: Cursor, free_queue: &mut FreeQueue) {
         self.released = self.released.max(cursor);
         let kept = self.saved.split_off(&(cursor.part, cursor.hash, Vec::new()));
-        for ((.., key), saved) in std::mem::replace(&mut self.saved, kept) {
+        for ((part, hash, key), saved) in std::mem::replace(&mut self.saved, kept) {
             self.bytes -= bytes_of(&key, &saved);
             if let Some((Owned::Large(large), _)) = saved {
+                self.replaced.release(&(part, hash));
                 free_queue.push_item(Item::tree(b"", large, None));
             }
         }
     }
 
-    /// The memory of the saved keys, without the trees.
+    /// The memory of the saved keys, without the trees of collections.
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + self.replaced.bytes() as u64
     }
 
-    /// Serializes keys from `start` on, until they have at least `size` bytes or the copy ends.
-    fn run(
-        &self,
-        keyspace: &Keyspace,
-        start: Cursor,
-        size: usize,
-        server: Server,
-        elements_max: usize,
-    ) -> Result<Run, CopyError> {
-        let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
-        let mut serializer = Serializer::unlimited(server, &keyspace.hasher, self.now_ms, &wall_ms);
-        serializer.has_latest_streams = server == Server::Redis88;
-        serializer.guards_lengths = matches!(server, Server::Redis8 | Server::Redis88);
-        let mut items = Vec::new();
-        let mut file = Vec::new();
-        let mut body = Vec::new();
-        let mut heads = KeyHeads::default();
-        let mut next = start;
-        let mut last = None;
-        'walk: while let Some(at) = self.next_table(keyspace, &mut next) {
-            let part = next.part;
-            let database = self.databases[usize::from(at.database())];
-            for (hash, key, entry) in self.next_keys(keyspace, at, &mut next) {
-                // A cursor can't point between two keys with the same hash.
-                if last.replace((part, hash)) != Some((part, hash)) && file.len() >= size {
-                    next = Cursor { part, hash, offset: 0 };
-                    break 'walk;
-                }
-                // Such a value would stall the event loop, so the read must run as a job.
-                if matches!(entry.value, Value::Large(large) if large.elements() > elements_max) {
-                    return Err(CopyError::Heavy);
-                }
-                body.clear();
-                let version = serializer.write(entry.value, &mut body).expect("there is no limit");
-                // The node derives the file's version from these items.
-                if server == Server::Redis88 {
-                    let avoided = Loss::ALL.into_iter().find(|loss| loss.version() == version);
-                    serializer.losses.extend(avoided);
-                }
-                for loss in serializer.losses.drain(..) {
-                    push_item(
-                        Tag::Loss,
-                        database,
-                        &[key, loss.description().as_bytes()],
-                        &mut items,
-                    );
-                }
-                let expires_at_ms = entry.expires_at_ms.map(wall_ms);
-                // In an RDB file, the key stands between the value's type and its content.
-                heads.write((database.into(), key), expires_at_ms, body[0], &mut file);
-                file.extend_from_slice(&body[1..]);
-            }
-        }
-        // The last value may be huge, and is about to be copied once more.
-        drop(body);
-        file.chunks(ITEM_BYTES).for_each(|bytes| push_item(Tag::File, 0, &[bytes], &mut items));
-        Ok(Run { start, next, items })
+    /// The value of a key that [`FrozenKeys::next_keys`] has listed, and that is not released.
+    fn value_of<'a>(
+        &'a self,
+        keyspace: &'a Keyspace,
+        (at, hash): Watched,
+        key: &[u8],
+    ) -> Value<'a> {
+        let value = match self.saved.get(&(at.number().into(), hash, key.to_vec())) {
+            Some(saved) => saved.as_ref().map(|(value, _)| value.as_value()),
+            None => keyspace.slots.get(at).and_then(|it| it.find(hash, key)).map(|it| it.content()),
+        };
+        value.expect("a key of the copy is saved or unchanged")
     }
 
     /// Advances a cursor to the next table that has present or saved keys, and returns that table.
@@ -274,19 +239,19 @@ impl Keyspace {
         if from < copy.released {
             return Err(CopyError::Lost);
         }
+        let wall_ms = |at_ms: u64| at_ms.saturating_sub(copy.ahead_ms);
+        let mut serializer = Serializer::unlimited(server, &self.hasher, copy.now_ms, &wall_ms);
+        serializer.has_latest_streams = server == Server::Redis88;
+        serializer.guards_lengths = matches!(server, Server::Redis8 | Server::Redis88);
+        let mut reading =
+            Reading { copy, keyspace: self, serializer, page_bytes: size, elements_max };
+
         let mut last_run = copy.last_run.lock().unwrap_or_else(PoisonError::into_inner);
-        let start = Cursor { offset: 0, ..from };
-        let run = match last_run.take().filter(|run| run.start == start) {
+        let run = match last_run.take().filter(|run| run.reaches(from)) {
             Some(run) => run,
-            // A run ends a little above its size, and most runs fit into one page.
-            None => copy.run(self, start, size.div_ceil(2), server, elements_max)?,
+            None => Run::begin(&mut reading, Cursor { offset: 0, ..from })?,
         };
-        let run = last_run.insert(run);
-        let rest = run.items.get(from.offset as usize..).ok_or(CopyError::Lost)?;
-        let within = Cursor { offset: from.offset + size as u64, ..from };
-        let (next, bytes) =
-            if rest.len() > size { (within, &rest[..size]) } else { (run.next, rest) };
-        Ok(Page { next, bytes }.to_bytes())
+        Ok(last_run.insert(run).page(&reading, from)?.to_bytes())
     }
 
     /// Saves the keys with this table number before a flush. With more than `FLUSHED_KEYS_MAX`
@@ -304,6 +269,9 @@ impl Keyspace {
                     for item in part.iter() {
                         let hash = keyspace.hasher.hash(item.key());
                         feeds.before_change((at, hash), item.key(), Some(item));
+                        if item.large.is_some() {
+                            feeds.note_replaced((at, hash), item.key(), ALL_PIECES);
+                        }
                     }
                 }
             }

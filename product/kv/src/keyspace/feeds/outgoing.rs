@@ -180,8 +180,12 @@ impl Outgoing {
                 *written = encode(&mut file, size - page.len(), &item, *written);
                 if !item.is_whole(*written) {
                     if large.is_none() && body.len() > size {
-                        // The page ends within a string that is longer than a page.
+                        // The page ends within a flat string that is longer than a page.
                         page[0] = Progress::InString as u8;
+                    }
+                    if let (Some(Large::String(string)), Some(written)) = (large, written) {
+                        // Writes to the sent pieces need no copy any more.
+                        drop(string.take_before(written.tree_entries()));
                     }
                     break;
                 }

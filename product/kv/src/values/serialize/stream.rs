@@ -14,7 +14,7 @@
 
 use flotilla_rdb::write::{self, StreamNode};
 
-use super::{Excess, Loss, Serializer};
+use super::{Excess, Loss, Remainder, Serializer};
 use crate::values::Element;
 use crate::values::stream::{
     Consumer, Group, Head, Idempotence, OWNER_OF_RELEASED, ReadCounter, StreamId, StreamTree,
@@ -35,8 +35,14 @@ const WITH_RELEASES: usize = 4;
 const ID_BYTES: u64 = 16;
 
 impl Serializer<'_> {
-    /// Writes the oldest type that loses nothing, or else the server's latest type.
-    pub(super) fn stream(&mut self, stream: &StreamTree, out: &mut Vec<u8>) -> Result<u16, Excess> {
+    /// Writes the oldest type that loses nothing, or else the server's latest type. The nodes
+    /// beyond `limit`, and all that follows them, are left to the remainder.
+    pub(super) fn stream(
+        &mut self,
+        stream: &StreamTree,
+        limit: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<(u16, Remainder), Excess> {
         let entries = stream.entries();
         let start = out.len();
         let mut type_index = type_of(stream);
@@ -55,7 +61,9 @@ impl Serializer<'_> {
         }
         // The type's byte is set below, since only the nodes show whether a text is disputed.
         out.push(0);
-        let has_disputed_text = self.nodes(stream, out)?;
+        let mut remainder = Remainder::default();
+        let has_disputed_text = self.nodes(stream, &mut remainder.position, limit, out)?;
+        let tail_start = out.len();
         if has_disputed_text {
             if self.guards_lengths && self.has_latest_streams {
                 type_index = WITH_RELEASES;
@@ -92,7 +100,10 @@ impl Serializer<'_> {
         if type_index >= WITH_PRODUCERS {
             self.producers(stream.idempotence().unwrap_or(&Idempotence::default()), out)?;
         }
-        Ok(version)
+        if remainder.position < entries.len() {
+            remainder.tail = out.split_off(tail_start);
+        }
+        Ok((version, remainder))
     }
 
     /// Writes a group's pending entries and its consumers, in the type at position `type_index`.
@@ -146,52 +157,115 @@ impl Serializer<'_> {
         let mut records = state.records_from(0);
         for (producer, len) in state.producers() {
             write::text(producer, out);
-            self.each(len, records.by_ref().take(len), out, |(message, id), out| {
+            self.count(len, out)?;
+            for (message, id) in records.by_ref().take(len) {
                 write::text(message.name, out);
                 write_pair(id, out);
-            })?;
+                if out.len() > self.bytes_max {
+                    return Err(Excess::Bytes);
+                }
+            }
         }
         write::length(state.added, out);
         write::length(state.duplicates, out);
         Ok(())
     }
 
-    /// Writes the entries, and returns whether servers disagree on the form of one of them.
-    fn nodes(&self, stream: &StreamTree, out: &mut Vec<u8>) -> Result<bool, Excess> {
-        let entries = stream.entries();
-        if entries.len() > self.elements_max {
+    /// Writes the number of nodes, and the first nodes up to `limit`; `position` passes their
+    /// entries. Returns whether servers disagree on the form of any entry.
+    fn nodes(
+        &self,
+        stream: &StreamTree,
+        position: &mut usize,
+        limit: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, Excess> {
+        if stream.entries().len() > self.elements_max {
             return Err(Excess::Elements);
         }
-        let pads = self.server.pads_lengths();
-        let mut nodes = Vec::new();
+        let start = out.len();
+        let mut count = 0;
         let mut bytes = 0;
-        let mut is_ambiguous = false;
-        let mut end = |node: StreamNode<'_>| {
-            let (first, listpack, is_disputed) = node.finish();
-            bytes += listpack.len();
-            is_ambiguous |= is_disputed;
-            nodes.push((first, listpack));
-            if bytes > self.bytes_max { Err(Excess::Bytes) } else { Ok(()) }
-        };
-        let mut node: Option<StreamNode<'_>> = None;
-        for (id, fields) in entries.from(0) {
-            if let Some(full) = node.take_if(|node| node.is_full()) {
-                end(full)?;
+        let mut is_disputed = false;
+        for node in self.nodes_from(stream, 0) {
+            count += 1;
+            bytes += node.listpack.len();
+            is_disputed |= node.is_disputed;
+            if bytes > self.bytes_max {
+                return Err(Excess::Bytes);
             }
-            let fields = fields.map(|(name, value)| [name, value].map(element));
-            // A node's first entry gives the node its field names.
-            let names = || fields.clone().map(|[name, _]| name).collect();
-            node.get_or_insert_with(|| StreamNode::new(id.into(), names(), pads))
-                .push(id.into(), fields);
+            if out.len() < limit {
+                node.write(out);
+                *position += node.entries;
+            }
         }
-        node.map_or(Ok(()), end)?;
-        write::length(nodes.len() as u64, out);
-        for (first, listpack) in nodes {
-            write::length(ID_BYTES, out);
-            write::id(first, out);
-            write::text(&listpack, out);
+        // The number precedes the nodes, but is known only now.
+        let mut length = Vec::new();
+        write::length(count, &mut length);
+        out.splice(start..start, length);
+        Ok(is_disputed)
+    }
+
+    /// Writes whole nodes from the entry at `position` on, until `out` has `limit` bytes. Returns
+    /// whether all nodes are written.
+    pub(super) fn resume_nodes(
+        &self,
+        stream: &StreamTree,
+        position: &mut usize,
+        limit: usize,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let mut nodes = self.nodes_from(stream, *position);
+        while out.len() < limit
+            && let Some(node) = nodes.next()
+        {
+            node.write(out);
+            *position += node.entries;
         }
-        Ok(is_ambiguous)
+        *position == stream.entries().len()
+    }
+
+    /// Encodes the nodes from the one that begins with the entry at `position`.
+    fn nodes_from<'a>(
+        &self,
+        stream: &'a StreamTree,
+        position: usize,
+    ) -> impl Iterator<Item = EncodedNode> + use<'a> {
+        let pads = self.server.pads_lengths();
+        let mut rest = stream.entries().from(position);
+        std::iter::from_fn(move || {
+            let mut open: Option<StreamNode<'_>> = None;
+            let mut entries = 0;
+            while !open.as_ref().is_some_and(StreamNode::is_full)
+                && let Some((id, fields)) = rest.next()
+            {
+                let fields = fields.map(|(name, value)| [name, value].map(element));
+                // A node's first entry gives the node its field names.
+                let names = || fields.clone().map(|[name, _]| name).collect();
+                open.get_or_insert_with(|| StreamNode::new(id.into(), names(), pads))
+                    .push(id.into(), fields);
+                entries += 1;
+            }
+            let (first, listpack, is_disputed) = open?.finish();
+            Some(EncodedNode { first, entries, listpack, is_disputed })
+        })
+    }
+}
+
+/// A node of consecutive entries.
+struct EncodedNode {
+    first: flotilla_rdb::StreamId,
+    entries: usize,
+    listpack: Vec<u8>,
+    /// Whether servers disagree on the form of one of its texts.
+    is_disputed: bool,
+}
+
+impl EncodedNode {
+    fn write(&self, out: &mut Vec<u8>) {
+        write::length(ID_BYTES, out);
+        write::id(self.first, out);
+        write::text(&self.listpack, out);
     }
 }
 

@@ -73,13 +73,13 @@ fn short_entries_with_much_work_make_snapshots_due() {
     let document = format!("JSON.SET {{k}}a $ [{}1]", "1,".repeat(8_000));
     let members = (0..1_000).map(|number| format!("1 {number}")).collect::<Vec<_>>().join(" ");
     let members = format!("ZADD {{k}}a {members}");
-    let text = format!("SET {{k}}a {}", "v".repeat(100_000));
+    let text = format!("SET {{k}}a {}", "v".repeat(60_000));
     for (value, command, times) in [
         (&document, "JSON.NUMINCRBY {k}a $[0] 1", 138),
         (&members, "ZUNIONSTORE {k}b 1 {k}a", 70),
         (&members, "SORT {k}a STORE {k}b", 70),
         (&members, "EVAL return#redis.call('ZUNION',1,KEYS[1]) 1 {k}a", 70),
-        (&text, "COPY {k}a {k}b REPLACE", 700),
+        (&text, "COPY {k}a {k}b REPLACE", 1_170),
     ] {
         let mut host = host();
         for line in std::iter::once(value.as_str()).chain(std::iter::repeat_n(command, times)) {

@@ -55,7 +55,7 @@ fn every_command_answers_alike_in_pieces_and_is_undone() {
     let packed = &mut machine_at(PIECES_LEVEL);
     let pieces = &mut machine_at(PIECES_LEVEL);
     let mut both = |line: &str, is_undone: bool| {
-        let replies = [(&mut *packed, &[][..]), (&mut *pieces, &[Limit::JsonPieceBytes][..])].map(
+        let replies = [(&mut *packed, &[][..]), (&mut *pieces, &[Limit::PieceBytes][..])].map(
             |(machine, shrunk)| {
                 simulate(None, shrunk);
                 let keyspace = &mut machine.state.keyspace;
