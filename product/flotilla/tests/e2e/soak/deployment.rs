@@ -9,6 +9,7 @@ use flotilla_cli::login::Login;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use super::memory_cgroup::MemoryCgroup;
 use super::plan::Plan;
 use super::roster::{Duty, Roster};
 use super::session::Session;
@@ -50,6 +51,8 @@ pub(super) struct Deployment {
     tls: Login,
     pub(super) password: &'static str,
     archiver: Option<Process>,
+    /// The cgroups of all nodes so far. They come last, and so outlive their processes.
+    cgroups: Vec<MemoryCgroup>,
 }
 
 impl Deployment {
@@ -92,6 +95,7 @@ impl Deployment {
             shards,
             password: Cluster::PASSWORD,
             archiver: None,
+            cgroups: Vec::new(),
         }
     }
 
@@ -114,6 +118,13 @@ impl Deployment {
             (true, _) => &[],
         };
         self.with_program(is_old, |nodes| nodes.start_node_with(place, flags));
+        if self.plan == Plan::Everything {
+            let process = self.nodes.process(place).id();
+            match MemoryCgroup::confine(process, resident_max(MEMORY_LIMIT)) {
+                Ok(cgroup) => self.cgroups.push(cgroup),
+                Err(error) => eprintln!("node {place} gets no limit from the kernel: {error}"),
+            }
+        }
     }
 
     fn with_program<T>(&mut self, is_old: bool, act: impl FnOnce(&mut Cluster) -> T) -> T {

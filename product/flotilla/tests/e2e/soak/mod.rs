@@ -16,6 +16,7 @@ mod deployment;
 mod faults;
 mod histories;
 mod ledger;
+mod memory_cgroup;
 mod plan;
 mod roster;
 mod session;
