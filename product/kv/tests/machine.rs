@@ -561,15 +561,15 @@ fn hash_with_only_expired_fields_is_absent_before_its_purge() {
 #[test]
 fn a_mass_expiry_is_purged_over_several_entries_and_never_shows() {
     let mut single = Single::new();
-    for n in 0..1_000 {
-        single.line(&format!("SET key:{n} v PXAT 5000"));
+    for n in 0..8_000 {
+        single.line(&format!("SET key:{n} v PXAT 50000"));
     }
-    single.tick(5_000);
+    single.tick(50_000);
     assert_eq!(single.read("KEYS *"), "*0");
-    assert!(single.machine.key_count() > 500, "an entry purges a bounded number");
+    assert!(single.machine.key_count() > 4_000, "an entry purges a bounded number");
     let size = ArgsBuf::from_slices(&[b"DBSIZE"]);
-    assert!(!single.machine.expiring_by(5_010).is_read_by(size.as_args()), "no endless ticks");
-    (0..8).for_each(|n| single.tick(5_001 + n));
+    assert!(!single.machine.expiring_by(50_010).is_read_by(size.as_args()), "no endless ticks");
+    (0..8).for_each(|n| single.tick(50_001 + n));
     assert_eq!(single.machine.key_count(), 0);
 }
 

@@ -273,8 +273,8 @@ fn a_feed_of_the_receiver_gets_the_first_write_to_a_moved_key() {
 fn an_expired_key_stays_expired_under_a_clock_that_is_behind() {
     let mut scene = Scene::new();
     // More keys expire than the next entries purge.
-    (0..2_000).for_each(|n| _ = scene.from.run(&format!("SET m:{n} 1 EX 5")));
-    scene.from.clock_ms += 10_000;
+    (0..16_000).for_each(|n| _ = scene.from.run(&format!("SET m:{n} 1 EX 50")));
+    scene.from.clock_ms += 100_000;
     scene.begin();
     scene.switch();
     assert!(scene.to.machine.key_count() > 0);
