@@ -27,7 +27,7 @@ fn largest_values_go_everywhere_at_full_size() {
         "{:?}",
         four.as_error()
     );
-    for too_much in ["APPEND a x", "MGET a a a a a"] {
+    for too_much in ["SETRANGE a 536870912 x", "MGET a a a a a"] {
         let refusal = wire.say(too_much);
         assert!(refusal.starts_with("ERR "), "{too_much}");
     }

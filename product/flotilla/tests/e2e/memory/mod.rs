@@ -5,6 +5,7 @@ mod figures;
 mod full;
 mod indexes;
 mod large_values;
+mod long_values;
 mod readers;
 mod sizing;
 
