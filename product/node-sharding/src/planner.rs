@@ -408,7 +408,13 @@ impl Planner {
     }
 
     /// Records a move in `next`, if the receiver's nodes have room for its pages and its copy.
-    fn record(&mut self, env: &Env<'_>, next: &mut Sharding, planned: Move, bytes: u64) -> Stage {
+    fn record(
+        &mut self,
+        env: &mut Env<'_>,
+        next: &mut Sharding,
+        planned: Move,
+        bytes: u64,
+    ) -> Stage {
         let members = &env.facts.members;
         let now = env.facts.last_now.time;
         let needs_room = |node: &&NodeId| {
@@ -418,6 +424,7 @@ impl Planner {
         let survey = env.planning.survey(env.facts, env.io, now);
         // A new planner has no reports yet, and so knows of no room.
         if survey.is_none() && receivers.peek().is_some() {
+            env.planning.start_reports(env.facts);
             self.not_before = now + tick_micros(env.facts);
             return Stage::Idle;
         }
