@@ -8,12 +8,13 @@
 //!
 //! | bytes | field of an entry |
 //! |---|---|
-//! | 1 | format, 1 |
+//! | 1 | format: 1, or from level 6 on 5 for an entry with a [`Grant`] |
 //! | 1 | version of the command table (P12) |
 //! | 1 | the [`Room`] of each batch from level 5 on; 0 for no limit |
 //! | 8 | timestamp, Unix milliseconds (P9) |
 //! | 8 + 8 | index and state hash of a checkpoint of the leader; or 0 and a clock offset (below) |
 //! | 4 | number of batches |
+//! | 8 | only in format 5: the grant |
 //! | per batch: 4 + … | its length, the batch |
 //!
 //! | bytes | field of a batch |
@@ -49,15 +50,16 @@ use crate::command::find;
 pub const WHOLE_SHARD: u16 = 0xFFFF;
 
 const FORMAT: u8 = 1;
+const FORMAT_WITH_GRANT: u8 = 5;
 /// Stands in place of the number of pending positions if a batch has no such list.
 const NO_LIST: u32 = u32::MAX;
 /// The offsets of the room, the checkpoint and the number of batches in an entry.
 const ROOM_AT: usize = 2;
 const CHECK_AT: usize = 11;
 const COUNT_AT: usize = 27;
-/// Offset of the first batch in an entry. A batch with this much spare capacity can become an entry
-/// within its buffer.
-pub const LONE_BATCH_AT: usize = COUNT_AT + 2 * size_of::<u32>();
+/// The highest offset of the first batch in an entry. A batch with this much spare capacity can
+/// become an entry within its buffer.
+pub const LONE_BATCH_AT: usize = COUNT_AT + 2 * size_of::<u32>() + size_of::<u64>();
 /// Offset of the number of pending positions in a batch: after the origin (22 bytes), the epoch,
 /// the acked position and the low-water mark.
 const UNSETTLED_AT: usize = 46;
@@ -331,6 +333,30 @@ impl Room {
     }
 }
 
+/// The memory that a leader grants to the requests of an entry (P41).
+///
+/// An entry has `table_bytes_max` in bits 1 to 63, and `is_final` in bit 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The limit on the shard's table and a request's own memory together. The entries in flight
+    /// thus share the memory that was free at their proposal.
+    pub table_bytes_max: u64,
+    /// Whether the leader has no more to grant, so that a request above the limit is refused.
+    /// Otherwise such a request waits for a final grant.
+    pub is_final: bool,
+}
+
+impl Grant {
+    fn encode(self) -> u64 {
+        self.table_bytes_max.min(u64::MAX >> 1) << 1 | u64::from(self.is_final)
+    }
+
+    #[inline]
+    fn decode(word: u64) -> Self {
+        Self { table_bytes_max: word >> 1, is_final: word & 1 == 1 }
+    }
+}
+
 /// Builds the payload of an entry.
 #[derive(Clone, Debug)]
 pub struct EntryWriter {
@@ -353,7 +379,7 @@ impl EntryWriter {
         (chunks, chunk_bytes): (usize, usize),
     ) -> Self {
         let (check_index, check_hash) = check.unwrap_or((0, 0));
-        let capacity = COUNT_AT + size_of::<u32>() * (1 + chunks) + chunk_bytes;
+        let capacity = LONE_BATCH_AT + size_of::<u32>() * chunks + chunk_bytes;
         let mut bytes = Vec::with_capacity(capacity);
         bytes.push(FORMAT);
         // The version's high byte is 0, which also means that the entry has no room.
@@ -377,6 +403,14 @@ impl EntryWriter {
         self.bytes[ROOM_AT] = room.encode();
     }
 
+    /// Limits the memory of the requests. Only entries from level 6 on may have a grant. Panics if
+    /// the entry has a grant or a batch already.
+    pub fn set_grant(&mut self, grant: Grant) {
+        assert!(self.is_empty() && self.bytes[0] == FORMAT, "one grant precedes the batches");
+        self.bytes[0] = FORMAT_WITH_GRANT;
+        self.bytes.extend_from_slice(&grant.encode().to_le_bytes());
+    }
+
     /// Adds a batch that was validated or built here.
     pub fn push_chunk(&mut self, chunk: &[u8]) {
         self.bytes.extend_from_slice(&length(chunk.len()).to_le_bytes());
@@ -390,9 +424,10 @@ impl EntryWriter {
         assert!(self.is_empty(), "the batch is the only one of its entry");
         self.bytes.extend_from_slice(&length(chunk.len()).to_le_bytes());
         self.count = 1;
-        chunk.reserve_exact(LONE_BATCH_AT);
-        chunk.extend_from_slice(&self.finish());
-        chunk.rotate_right(LONE_BATCH_AT);
+        let head = self.finish();
+        chunk.reserve_exact(head.len());
+        chunk.extend_from_slice(&head);
+        chunk.rotate_right(head.len());
         chunk
     }
 
@@ -421,6 +456,7 @@ pub struct EntryView<'a> {
     /// changes the offset.
     pub ahead_ms: Option<u64>,
     pub(crate) room: Option<Room>,
+    pub(crate) grant: Option<Grant>,
     chunks: &'a [u8],
     count: u32,
 }
@@ -441,7 +477,8 @@ impl<'a> EntryView<'a> {
     /// accessing a malformed batch panics.
     pub(crate) fn parse_header(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
-        if reader.u8("format of an entry")? != FORMAT {
+        let format = reader.u8("format of an entry")?;
+        if format != FORMAT && format != FORMAT_WITH_GRANT {
             return Err(Malformed::new("format of an entry"));
         }
         let version = reader.u8("version of the command table")?.into();
@@ -449,12 +486,13 @@ impl<'a> EntryView<'a> {
         let stamp_ms = reader.u64("timestamp")?;
         let check = (reader.u64("checkpoint index")?, reader.u64("checkpoint hash")?);
         let count = reader.u32("number of batches")?;
+        let grant = if format == FORMAT { None } else { Some(Grant::decode(reader.u64("grant")?)) };
         let chunks = &bytes[bytes.len() - reader.left()..];
         let (check, ahead_ms) = match check {
             (0, word) => (None, word.checked_sub(1)),
             check => (Some(check), None),
         };
-        Ok(Self { version, stamp_ms, check, ahead_ms, room, chunks, count })
+        Ok(Self { version, stamp_ms, check, ahead_ms, room, grant, chunks, count })
     }
 
     /// Returns the entry's batches, in order.

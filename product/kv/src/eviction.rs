@@ -160,7 +160,7 @@ impl CacheSettings {
 impl Machine {
     /// The memory of all keys, values, expiries and search indexes, bytes.
     pub fn memory(&self) -> u64 {
-        self.state.keyspace.memory() + self.index_bytes()
+        self.state.keyspace.memory() + self.index_bytes() + self.promised_bytes()
     }
 
     /// The memory of a database's keys, values and expiries, bytes.

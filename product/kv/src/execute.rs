@@ -9,7 +9,7 @@
 //!
 //! | path | taken if | also records |
 //! |---|---|---|
-//! | `write_hashed` itself | a plain `SET` of a short string, and nothing is recorded | nothing |
+//! | `write_quickly` | a plain `SET` of a short string, and nothing is recorded | nothing |
 //! | `write_without_events` | any other command, and nothing is recorded | nothing |
 //! | `write_recorded` | there are listeners or readers, or the shard has metadata | keyspace events; effects |
 //!
@@ -28,6 +28,7 @@
 pub mod compound;
 pub mod home_call;
 pub mod lending;
+pub(crate) mod memory;
 pub(crate) mod number;
 pub(crate) mod options;
 pub(crate) mod pages;
@@ -41,6 +42,7 @@ mod call;
 mod effects;
 mod events;
 mod failure;
+mod meter;
 mod ownership;
 mod work;
 
@@ -50,8 +52,13 @@ pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
 pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
-pub use work::{WORK_PER_BYTE, charge, charged, reply_too_long, take_work, with_reply_limit};
+pub use memory::{NEEDS_MEMORY, READ_REPLY_COPIES};
+pub(crate) use memory::{reserve, reserve_reply};
+pub use meter::MemoryWait;
+pub(crate) use meter::{MemoryNeeds, Meter, UNDONE_KEY_BYTES, Verdict, may_need_memory};
+pub use work::{WORK_PER_BYTE, charge, charged, read_reply_error, reply_too_long};
 pub(crate) use work::{full_reply_max, json_bytes_max, value_max};
+pub use work::{take_work, with_read_limit};
 
 use crate::args::Args;
 use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};
@@ -108,26 +115,73 @@ impl ShardState {
         hash: Option<u64>,
         out: &mut Vec<u8>,
     ) -> bool {
+        self.write_quickly(scope, args, hash, out) || self.write_slowly(scope, args, hash, out)
+    }
+
+    /// Executes a command like `write_hashed`, as a request of its own under the meter.
+    #[inline(always)]
+    pub(crate) fn write_alone(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        hash: Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> Verdict {
+        if self.write_quickly(scope, args, hash, out) {
+            return Verdict::Fits;
+        }
+        self.write_metered(scope, args, hash, out)
+    }
+
+    /// Executes a plain `SET`. Returns false, and does nothing, if the command needs another path.
+    #[inline(always)]
+    fn write_quickly(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        hash: Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        if self.is_recording() {
+            return false;
+        }
+        let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) else { return false };
+        // The general path refuses a key of another shard and cuts a long string into pieces, if
+        // the entry's level does.
+        if !scope.owned.has_key(slot, key) || !is_short(value.len()) {
+            std::hint::cold_path();
+            return false;
+        }
         let keyspace = &mut self.keyspace;
-        // A shard with metadata takes the slow path too. In the meta shard, the command may change
-        // a function library. In a data shard, an import may have paused expiry.
-        if keyspace.records_commands() || self.metadata.is_some() {
-            return self.write_recorded(scope, args, hash, out);
+        let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
+        // `plain_set` accepts only commands for database 0.
+        keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
+        encode::ok(out);
+        true
+    }
+
+    /// Executes any command. Returns false at a limit.
+    #[inline]
+    fn write_slowly(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        hash: Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        if self.is_recording() {
+            self.write_recorded(scope, args, hash, out)
+        } else {
+            self.write_without_events(scope, args, out)
         }
-        if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
-            // The general path refuses a key of another shard and cuts a long string into pieces,
-            // if the entry's level does.
-            if !scope.owned.has_key(slot, key) || !is_short(value.len()) {
-                std::hint::cold_path();
-                return self.write_without_events(scope, args, out);
-            }
-            let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
-            // `plain_set` accepts only commands for database 0.
-            keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
-            encode::ok(out);
-            return true;
-        }
-        self.write_without_events(scope, args, out)
+    }
+
+    /// Whether writes take the path that records them. A shard with metadata does so too. In the
+    /// meta shard, a command may change a function library. In a data shard, an import may have
+    /// paused expiry.
+    #[inline(always)]
+    fn is_recording(&self) -> bool {
+        self.keyspace.records_commands() || self.metadata.is_some()
     }
 
     /// Executes a command like `write`, with its work limited to `elements`. Returns false if the
@@ -224,29 +278,34 @@ impl ShardState {
         set_level(self.context.level);
         let done = match admit(scope, args) {
             None => Err(rejection_error(args)),
-            Some(spec) => match spec.run {
-                Run::Write(run) => self.run_write(run, scope, spec, args, out),
-                Run::Read(run) => {
-                    let seed = self.next_seed();
-                    run_read(
-                        run,
-                        ReadCall {
-                            is_logged: true,
-                            seed,
-                            ..ReadCall::new(self.view(), scope, spec, args)
-                        },
-                        out,
-                    )
-                }
-                Run::Node => Err(Failure::NotExecutableHere),
-            },
+            Some(spec) if self.context.meter.has_request() => {
+                self.run_metered(scope, spec, args, out)
+            }
+            Some(spec) => self.run_function(scope, spec, args, out),
         };
-        let is_at_limit = matches!(
-            done,
-            Err(Failure::TooMuchWork | Failure::ReplyTooLong | Failure::TooManyKeys)
-        );
+        let is_at_limit = done.as_ref().is_err_and(Failure::is_of_limit);
         finish_reply(done, start, out);
         !is_at_limit
+    }
+
+    /// Calls the function of a logged command.
+    #[inline]
+    fn run_function(
+        &mut self,
+        scope: &Scope<'_>,
+        spec: &'static Spec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        match spec.run {
+            Run::Write(run) => self.run_write(run, scope, spec, args, out),
+            Run::Read(run) => {
+                let seed = self.next_seed();
+                let call = ReadCall::new(self.view(), scope, spec, args);
+                run_read(run, ReadCall { is_logged: true, seed, ..call }, out)
+            }
+            Run::Node => Err(Failure::NotExecutableHere),
+        }
     }
 
     /// Calls the function of a write, which may change only its own keys in this shard.
@@ -275,7 +334,7 @@ impl ShardView<'_> {
     pub(crate) fn read(self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
         let start = out.len();
         set_level(self.context.level);
-        finish_reply(self.admit_and_read(scope, args, out), start, out);
+        finish_reply(memory::with_cause(self.admit_and_read(scope, args, out)), start, out);
     }
 
     /// Executes a read like `read`, unless it would process more than `elements` elements. Returns

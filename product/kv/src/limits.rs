@@ -27,7 +27,7 @@ pub const LARGE_WRITE_BYTES_MAX: usize = 160 << 20;
 
 /// Size of a reply to a read, such as `LRANGE`, `KEYS` or `DUMP`.
 ///
-/// An error replaces a longer reply. Above 64 MiB, the leader needs three times the reply's size in
+/// An error replaces a longer reply. Above 16 MiB, the leader needs three times the reply's size in
 /// free memory.
 pub const LONG_REPLY_BYTES_MAX: usize = 576 << 20;
 
@@ -178,9 +178,9 @@ pub const SMALL_VALUE_BYTES_MAX: u64 = 4 << 10;
 /// The script starts again on the job thread, so that heartbeats go on.
 pub(crate) const SHORT_ELEMENTS_MAX: usize = 50_000;
 
-/// Data that one script adds to its shard.
+/// Data that one script adds to its shard below feature level 6.
 ///
-/// The script fails and changes nothing. A node checks its memory limit only between commands.
+/// The script fails and changes nothing. From that level on, the free memory is the limit.
 pub(crate) const GROWTH_BYTES_MAX: u64 = 2 << 30;
 
 /// Messages that one script publishes.

@@ -28,8 +28,8 @@
 //!   refuses those that an older map has routed. A cross-shard call also runs on copies of other
 //!   shards' keys (`machine/home.rs`).
 //! - Between entries, no command in the lock queue could run, except those that are deferred
-//!   because this entry has spent its budget for scripts, or because a long script awaits the
-//!   leader's verdict (`machine/trial.rs`).
+//!   because this entry has spent its budget for scripts, because a long script awaits the
+//!   leader's verdict (`machine/trial.rs`), or because they wait for memory (`machine/metered.rs`).
 
 mod answers;
 mod awaited;
@@ -42,6 +42,7 @@ mod growth;
 mod history;
 mod home;
 mod locks;
+mod metered;
 pub(crate) mod moves;
 mod postponed;
 mod reads;
@@ -192,6 +193,8 @@ impl Machine {
             // The version of the command table is that level plus one.
             let level = view.version.saturating_sub(1) as u8;
             self.state.begin_entry(index, level);
+            self.begin_metering(view.grant);
+            self.state.context.kept_reply_bytes_max = postponed::threshold_bytes(&view);
             self.advance(view.stamp_ms);
             if let Some(ahead_ms) = view.ahead_ms {
                 self.state.keyspace.shift_clock(ahead_ms);
@@ -201,6 +204,7 @@ impl Machine {
                 _ = self.state.keyspace.prefetch_keys(small_batch_commands(view));
             }
             let expiring_before = self.state.keyspace.expiring();
+            let generation_before = self.ownership.generation;
             // Deferred scripts arrived before this entry's batches, and get its budget first.
             if self.state.transactions.wake_deferred() {
                 self.resume_unlocked(&is_answered, answers);
@@ -222,7 +226,8 @@ impl Machine {
             // The following removals belong to no client's command.
             self.state.keyspace.set_writer(None, false);
             // Purge faster than expiring keys arrive. One script may have set many.
-            if Gate::FastPurges.is_open(level) {
+            // A move brings many at no cost.
+            if Gate::FastPurges.is_open(level) && self.ownership.generation == generation_before {
                 executed += self.state.keyspace.expiring().saturating_sub(expiring_before) as usize;
             }
             self.state.purge(view.stamp_ms, PURGED_PER_COMMAND * executed);

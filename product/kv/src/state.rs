@@ -13,6 +13,7 @@
 
 use std::mem;
 
+use crate::execute::{MemoryNeeds, Meter};
 use flotilla_lua::Interrupt;
 
 use crate::hashing::hash_words;
@@ -37,6 +38,7 @@ pub struct ShardState {
     pub(crate) metadata: Option<Box<Metadata>>,
     pub(crate) scripts: ScriptCache,
     pub(crate) context: EntryContext,
+    pub(crate) memory_needs: MemoryNeeds,
 }
 
 /// The inputs and the counters of the entry being applied. No snapshot holds them.
@@ -67,6 +69,10 @@ pub(crate) struct EntryContext {
     pub(crate) attempt: Option<Box<Attempt>>,
     /// The budget of that attempt's long scripts.
     pub(crate) budget: Budget,
+    /// The entry's grant of memory, and its use.
+    pub(crate) meter: Meter,
+    /// The size of a session's replies from which the entry postpones writes with long replies.
+    pub(crate) kept_reply_bytes_max: usize,
     /// Names the entry's requests to the host, and refuses the skipped ones.
     pub(crate) witness: Option<Box<Witness>>,
 }
@@ -96,6 +102,7 @@ impl ShardState {
             metadata: None,
             scripts: ScriptCache::default(),
             context: EntryContext::default(),
+            memory_needs: MemoryNeeds::default(),
         }
     }
 

@@ -50,6 +50,8 @@ pub enum Limit {
     Instructions,
     /// The script needed more memory than allowed.
     Memory,
+    /// The script needed more memory than [`Run::heap_bytes_max`].
+    FreeMemory,
 }
 
 /// The reason why an engine could not be created.
@@ -87,6 +89,9 @@ pub struct Run<'a> {
     /// Replaces [`Limits::instructions`]. A script can't see its limit: a run that is not
     /// [stopped](Engine::stopped) has the same result and work under every higher limit.
     pub instructions: Option<u64>,
+    /// The memory that the run may take beyond its compiled script, from level 2 on. The script's
+    /// values may fill half of that: a library function builds its result before Lua copies it.
+    pub heap_bytes_max: Option<usize>,
 }
 
 /// Runs scripts one at a time, each isolated from all earlier ones.

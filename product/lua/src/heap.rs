@@ -74,8 +74,9 @@ const KEPT_BYTES: usize = 1 << 20;
 /// at most one whole card.
 const SKIPPED_BYTES_MIN: usize = 256;
 
-/// The pages of a freed block of at least this size return to the system at once.
-const HUGE_BYTES: usize = 32 << 20;
+/// The pages of a freed block of at least this size return to the system at once. Otherwise a
+/// string that grows step by step would leave ten times its size behind.
+const HUGE_BYTES: usize = 1 << 20;
 
 /// With the sanitizer, this many poisoned bytes follow each block, so an overflow meets poison.
 const GUARD_BYTES: usize = if poison::IS_ON { 32 } else { 0 };
@@ -115,6 +116,8 @@ struct State {
     end_bytes: usize,
     /// The total requested size of all live blocks.
     used_bytes: usize,
+    /// The free blocks whose pages have returned to the system.
+    returned_bytes: usize,
     /// The total of all bytes ever requested.
     allocated_bytes: u64,
     /// The number of blocks ever allocated.
@@ -149,6 +152,7 @@ impl Heap {
             free: [ptr::null_mut(); CLASSES],
             end_bytes: 0,
             used_bytes: 0,
+            returned_bytes: 0,
             allocated_bytes: 0,
             allocated_blocks: 0,
         };
@@ -171,6 +175,13 @@ impl Heap {
     /// The bytes that the state holds now.
     pub(crate) fn used_bytes(&self) -> usize {
         self.state.used_bytes
+    }
+
+    /// The bytes of the region that take memory. Free blocks count, since each serves only its own
+    /// size class.
+    #[inline]
+    pub(crate) fn resident_bytes(&self) -> usize {
+        self.state.end_bytes - self.state.returned_bytes
     }
 
     /// The total bytes that the state has ever requested.
@@ -259,10 +270,11 @@ impl Heap {
         self.state.free[class] = block;
         self.state.used_bytes -= bytes;
         self.mark_dirty(block, bytes);
-        if bytes >= HUGE_BYTES {
+        if class_bytes(class) >= HUGE_BYTES {
+            self.state.returned_bytes += class_bytes(class);
             let start = block.addr() - self.base.addr().get();
             // The block's first unit holds the pointer of the free list, and must stay.
-            self.give_back(start + UNIT..start + bytes);
+            self.give_back(start + UNIT..start + class_bytes(class));
         }
     }
 
@@ -302,6 +314,9 @@ impl Heap {
             poison::allow(block, UNIT);
             // SAFETY: a free block begins with the pointer to the next one.
             self.state.free[class] = unsafe { block.cast::<Next>().read() }.0;
+            if class_bytes(class) >= HUGE_BYTES {
+                self.state.returned_bytes -= class_bytes(class);
+            }
         }
         poison::forbid(block, class_bytes(class));
         poison::allow(block, bytes);

@@ -179,6 +179,8 @@ impl Interpreter {
             return if is_stopped { self.limit_error() } else { Value::Error(text) };
         }
         self.loading_work = self.machine().spent();
+        // A replica that has cached the script compiles nothing, so the limit begins only here.
+        self.machine().limit_heap(run.heap_bytes_max);
         // The number of arguments of the call: a script has none, and reads globals. A function
         // gets its keys and its arguments as two tables.
         let arguments = match run.function {

@@ -4,7 +4,7 @@
 
 /// Memory of a script, including uncollected garbage.
 ///
-/// The script fails. Every replica runs the script, and needs this memory beside its data.
+/// The script fails. Half of the nodes' free memory is a limit too, since every replica runs it.
 pub(crate) const MEMORY_BYTES_MAX: usize = 1 << 30;
 
 /// Memory of a script below feature level 2.

@@ -136,9 +136,18 @@ fn execute(lua: &mut Lua, purpose: Purpose) -> Result<Value, Fault> {
     }
     // The callback stores the command's own work here.
     let work = Cell::new(0);
-    let reply =
-        lua.execute(&Command { args: &args, is_resp3, is_read_only, is_question, work: &work });
+    let heap_bytes_max = Cell::new(None);
+    let reply = lua.execute(&Command {
+        args: &args,
+        is_resp3,
+        is_read_only,
+        is_question,
+        work: &work,
+        heap_bytes: lua.heap_bytes(),
+        heap_bytes_max: &heap_bytes_max,
+    });
     drop(args);
+    lua.allow_heap(heap_bytes_max.get());
     // The command has already run. Its own work and the copies of its arguments count now.
     lua.charge(work.get())?;
     lua.count_steps(ARGUMENT_WORK * count as u64 + bytes as u64 / ARGUMENT_BYTES_PER_WORK)?;

@@ -28,6 +28,7 @@
 
 mod callbacks;
 mod ffi;
+mod heap_limits;
 mod stack;
 
 use std::any::Any;
@@ -37,6 +38,7 @@ use std::ops::Range;
 use std::panic::resume_unwind;
 use std::ptr;
 
+use self::heap_limits::HeapLimits;
 use flotilla_resp::Value;
 
 use self::callbacks::{allocate, contents_key, count, protected_call, push_entry, report_write};
@@ -78,6 +80,10 @@ pub struct Command<'a> {
     pub is_question: bool,
     /// The callback may set this to the command's work beyond its reply, in instructions.
     pub work: &'a Cell<u64>,
+    /// The memory that the run has added to its heap.
+    pub heap_bytes: usize,
+    /// The callback may set this to replace [`Run::heap_bytes_max`](crate::Run::heap_bytes_max).
+    pub heap_bytes_max: &'a Cell<Option<usize>>,
 }
 
 /// The result of a library function.
@@ -154,8 +160,7 @@ struct Host {
     barrier: ffi::Barrier,
     heap: Heap,
     dialect: Dialect,
-    /// The limit of the heap's live bytes.
-    memory_bytes: usize,
+    limits: HeapLimits,
     /// The limit of this run, in instructions.
     budget: u64,
     interrupt: Option<Interrupt>,
@@ -222,7 +227,7 @@ impl Host {
     /// Before, the script gets an error, which it can catch.
     fn refuse_memory(&mut self) {
         if self.dialect >= Dialect::Level2 {
-            self.stop.get_or_insert(Limit::Memory);
+            self.stop.get_or_insert(self.limits.lowest());
         }
     }
 }
@@ -286,7 +291,7 @@ impl Machine {
             barrier: ffi::Barrier { end: 0, report: report_write },
             heap: Heap::new(memory_bytes).map_err(Error::Memory)?,
             dialect,
-            memory_bytes,
+            limits: HeapLimits::new(memory_bytes),
             budget: u64::MAX,
             interrupt: None,
             is_inside: true,
@@ -448,6 +453,14 @@ impl Machine {
         let host = self.host_mut();
         host.budget = instructions;
         host.interrupt = interrupt;
+        host.limits.lift();
+    }
+
+    /// Limits the memory that the run adds to the heap from here on.
+    pub(crate) fn limit_heap(&mut self, bytes: Option<usize>) {
+        let host = self.host_mut();
+        host.limits.begin_run(&host.heap);
+        host.limits.allow(bytes);
     }
 
     /// Returns the memory of a run to the system. The next run must [`Self::restore`] first.
@@ -458,12 +471,13 @@ impl Machine {
     /// Ends the run and returns the error text. If no limit is recorded, the cause is memory:
     /// levels 0 and 1 don't record a refused allocation.
     pub(crate) fn limit_error(&mut self) -> String {
-        let Host { stop, budget, memory_bytes, .. } = self.host_mut();
+        let Host { stop, budget, limits, .. } = self.host_mut();
+        let memory_bytes = limits.live_bytes;
         match stop.get_or_insert(Limit::Memory) {
             Limit::Instructions => {
                 format!("ERR script stopped: it took more than {budget} instructions")
             }
-            Limit::Memory => {
+            Limit::Memory | Limit::FreeMemory => {
                 format!("ERR script stopped: it needed more than {memory_bytes} bytes of memory")
             }
         }

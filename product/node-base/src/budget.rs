@@ -32,7 +32,8 @@ pub mod overhead;
 
 use std::ops::{Index, IndexMut};
 
-use flotilla_kv::limits::{BACKLOG_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_REPLY_BYTES};
+use flotilla_kv::execute::READ_REPLY_COPIES;
+use flotilla_kv::limits::{BACKLOG_BYTES_MAX, LONG_REPLY_BYTES_MAX};
 use flotilla_kv::rare::Limit;
 
 use crate::event::MemoryUse;
@@ -88,8 +89,6 @@ const LONG_VALUE_BYTES: u64 = 16 << 20;
 /// A long request exists this many times on its way: in the queue, the entry, the links to two
 /// followers, the log's frame, and the table.
 const REQUEST_COPIES: u64 = 6;
-/// A long reply exists in a packet and in both protocols.
-const REPLY_COPIES: u64 = 3;
 
 /// A node's budget and its shares, as of the last measurement.
 #[derive(Clone, Copy, Debug)]
@@ -140,6 +139,11 @@ impl Budget {
     /// Whether the buffers together were larger than the budget at the last measurement.
     pub fn is_exceeded(&self) -> bool {
         self.used.total() > self.bytes
+    }
+
+    /// The bytes by which they were larger.
+    pub fn excess_bytes(&self) -> u64 {
+        self.used.total().saturating_sub(self.bytes)
     }
 
     /// The applied entries that all logs together keep in memory, for followers that lag.
@@ -210,15 +214,22 @@ impl Budget {
         (self.free.saturating_add(self.headroom) / REQUEST_COPIES) as usize
     }
 
-    /// The longest string that `SETRANGE` or `SETBIT` may create by padding.
+    /// The longest string that `SETRANGE` or `SETBIT` may create by padding, below level 6.
     pub fn padding_max(&self) -> usize {
         // The string may exist already and need no memory, so a full node allows some length too.
         (PADDING_OF_FREE.of(self.free) + self.headroom).max(LONG_VALUE_BYTES) as usize
     }
 
-    /// The longest reply to a read. Only a reply above [`MAX_REPLY_BYTES`] needs free memory.
+    /// The memory that one read may take, with the copies of its reply. Even a full node returns
+    /// any value that it would accept.
+    pub fn read_memory(&self) -> usize {
+        let spare = self.free.saturating_add(self.headroom).saturating_sub(self.excess_bytes());
+        (spare as usize).max(READ_REPLY_COPIES * LONG_VALUE_BYTES as usize)
+    }
+
+    /// The longest reply to a read.
     pub(crate) fn reply_max(&self) -> usize {
-        ((self.free / REPLY_COPIES) as usize).clamp(MAX_REPLY_BYTES, LONG_REPLY_BYTES_MAX)
+        (self.read_memory() / READ_REPLY_COPIES).min(LONG_REPLY_BYTES_MAX)
     }
 }
 

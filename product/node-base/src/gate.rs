@@ -35,6 +35,8 @@ pub enum Gate {
     LockTimestamps,
     /// A flush, or `FT.DROPINDEX … DD`, deletes keys and drops indexes in one transaction.
     AtomicDrops,
+    /// Nodes report their spare memory, and each entry limits the memory of its requests.
+    MeteredMemory,
 }
 
 impl Gate {

@@ -11,7 +11,7 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Local, Route};
-use flotilla_kv::execute::reply_too_long;
+use flotilla_kv::execute::read_reply_error;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
@@ -72,7 +72,7 @@ impl Clients {
             self.charge_local(spec, &reply);
             // Short commands must not pile up replies without bound.
             if reply_bytes > facts.reply_max() {
-                reply = reply_too_long(facts.reply_max());
+                reply = read_reply_error(facts.reply_max());
             }
             reply_bytes += reply.len();
             self.connections.get_mut(conn)?.client.set_queued_reply(at, reply);

@@ -12,7 +12,9 @@
 use std::ops::Range;
 
 use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, OUT_OF_MEMORY, compound, reply_too_long};
+use flotilla_kv::execute::{
+    MAX_REPLY_BYTES, NEEDS_MEMORY, OUT_OF_MEMORY, compound, read_reply_error, reply_too_long,
+};
 use flotilla_node_base::id_map::IdMap;
 use flotilla_node_requests::errors::{ABORTED, PARTLY_APPLIED};
 use flotilla_node_requests::shard_reply::{
@@ -43,8 +45,8 @@ pub struct Gather {
     replies: Vec<u8>,
     /// Bytes of the replies so far.
     bytes: usize,
-    /// The longest reply to a read.
-    bytes_max: usize,
+    /// The longest reply to a read by the node's free memory, if the command knows that.
+    bytes_max: Option<usize>,
 }
 
 /// The clients' commands whose parts wait for replies, by the id in [`ReplyTo::Part`].
@@ -194,13 +196,13 @@ impl Gather {
             missing,
             replies: Vec::new(),
             bytes: 0,
-            bytes_max: MAX_REPLY_BYTES,
+            bytes_max: None,
         }
     }
 
-    /// Raises the limit on the reply to a read.
+    /// Limits the reply to a read by the node's free memory.
     pub fn allowing(self, bytes_max: usize) -> Self {
-        Self { bytes_max, ..self }
+        Self { bytes_max: Some(bytes_max), ..self }
     }
 
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
@@ -284,12 +286,20 @@ impl Gather {
 
     /// Whether a read's replies exceed the reply limit. Replies to writes are short.
     fn is_too_long(&self) -> bool {
-        let commands = if let GatherKind::Batch(members) = &self.kind {
-            members.len().min(FULL_REPLIES_MAX)
-        } else {
-            1
+        let bytes_max = self.bytes_max.unwrap_or(MAX_REPLY_BYTES);
+        // Each command of a batch may have a long reply.
+        let of_batch = match &self.kind {
+            GatherKind::Batch(members) => {
+                members.len().min(FULL_REPLIES_MAX) * bytes_max.min(MAX_REPLY_BYTES)
+            }
+            GatherKind::Command(_) | GatherKind::Transaction { .. } => 0,
         };
-        !self.is_write && self.bytes > self.bytes_max.max(commands * MAX_REPLY_BYTES)
+        !self.is_write && self.bytes > bytes_max.max(of_batch)
+    }
+
+    /// The error for replies that are too long.
+    fn length_error(&self) -> Vec<u8> {
+        self.bytes_max.map_or_else(|| reply_too_long(MAX_REPLY_BYTES), read_reply_error)
     }
 
     /// The replies that have arrived, in the order of the parts.
@@ -307,7 +317,7 @@ impl Gather {
     pub fn answers(&self) -> Vec<Vec<u8>> {
         let GatherKind::Batch(members) = &self.kind else { return vec![self.combined()] };
         if self.is_too_long() {
-            return vec![reply_too_long(self.bytes_max)];
+            return vec![self.length_error()];
         }
         let mut answers = Vec::new();
         for (member, own) in with_parts(members, &self.answered()) {
@@ -323,7 +333,7 @@ impl Gather {
     /// safely retry it.
     pub fn combined(&self) -> Vec<u8> {
         if self.is_too_long() {
-            return reply_too_long(self.bytes_max);
+            return self.length_error();
         }
         let replies = || self.parts.iter().filter_map(|part| self.reply_of(part));
         if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
@@ -368,9 +378,10 @@ fn answer_members(
     if let Some(refused) = parts.iter().find(|part| is_refusal(part.reply)) {
         return out.extend_from_slice(refused.reply);
     }
-    // A full shard has refused the whole transaction (P35).
+    // A shard has refused the whole transaction for its memory (P35, P41).
     let is_out_of_memory = |part: &PartReply<'_>| {
-        is_error(part.reply) && error_text(part.reply).trim_ascii_end() == OUT_OF_MEMORY.as_bytes()
+        let texts = [OUT_OF_MEMORY, NEEDS_MEMORY].map(str::as_bytes);
+        is_error(part.reply) && texts.contains(&error_text(part.reply).trim_ascii_end())
     };
     if !parts.is_empty() && parts.iter().all(is_out_of_memory) {
         return out.extend([ABORTED, error_text(parts[0].reply)].concat());

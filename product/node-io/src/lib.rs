@@ -26,7 +26,7 @@ use flotilla_shard::{NodeId, ShardId};
 
 use self::grace_period::GracePeriod;
 use self::led_slots::LedSlots;
-use crate::transport::codec::{Announcement, BlockedId, Kill};
+use crate::transport::codec::{Announcement, BlockedId, Kill, MemoryReport};
 use crate::transport::links::Links;
 use crate::transport::peers::Peers;
 
@@ -41,6 +41,8 @@ pub struct Io {
     pub health: Monitor,
     /// The leader announcement that this node sends to its peers.
     pub announcement: Announcement,
+    /// This node's report of its spare memory; `None` before the first measurement.
+    pub memory_report: Option<MemoryReport>,
     /// The id of the next connection that this node dials.
     pub(crate) next_dial: u64,
     /// The source of nonces.
@@ -86,6 +88,7 @@ impl Io {
             peers: Peers::of(&facts.layout, facts.me),
             health: Monitor::new(boot.seed, facts.started.time),
             announcement: Announcement { generation: 1, ..Announcement::default() },
+            memory_report: None,
             next_dial: ConnId::FIRST_DIALED.0,
             secrets: boot.secrets.fork("links"),
             grace_period: GracePeriod::default(),

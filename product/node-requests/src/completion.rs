@@ -132,6 +132,28 @@ impl Requests {
         with_errors(failed, |_| errors::loading(shard))
     }
 
+    /// Notes that a write to this shard has had a long reply.
+    #[cold]
+    pub fn on_long_write_reply(&mut self, shard: ShardId, now: Time) {
+        if let Some(queue) = self.queues.get_mut(shard) {
+            queue.on_long_write_reply(now);
+        }
+    }
+
+    /// Holds a shard's next writes back after a long reply, while the node `lacks_room` for more. A
+    /// node can't drop the reply to a write and ask again, as it does for a read (P35).
+    #[inline]
+    pub fn pause_for_readers(
+        &mut self,
+        shard: ShardId,
+        now: Time,
+        lacks_room: impl FnOnce() -> bool,
+    ) {
+        if let Some(queue) = self.queues.get_mut(shard) {
+            queue.pause_for_readers(now, REFUSED_PAUSE_MICROS, lacks_room);
+        }
+    }
+
     /// Turns the logged reads for a leader whose disk is full into ordinary reads. Returns the
     /// client of each, whose counts of open requests the caller must correct.
     pub fn read_without_log(&mut self, shard: ShardId) -> Vec<ConnId> {

@@ -74,6 +74,7 @@ impl Requests {
         now: Now,
     ) -> Due {
         let Some(queue) = self.queues.get_mut(shard) else { return Due::Nothing };
+        queue.is_metered = facts.has(Gate::MeteredMemory);
         if queue.script(now.time).is_some() {
             return Due::Busy;
         }

@@ -120,6 +120,10 @@ pub struct RequestQueue {
     is_lost: bool,
     /// The end of a back-off: the queue sends nothing before this time.
     not_before: Time,
+    /// Until this time, the next writes may have replies as long as a recent one.
+    long_replies_until: Time,
+    /// Whether the shard limits the memory of each request.
+    pub(crate) is_metered: bool,
     /// The target's disk was full: the queue sends only urgent writes before this time.
     disk_full_until: Time,
     /// The seq of the last urgent write that overtook the others in this epoch; 0 if none has.
@@ -188,6 +192,8 @@ impl RequestQueue {
             target: None,
             is_lost: false,
             not_before: Time(0),
+            long_replies_until: Time(0),
+            is_metered: false,
             disk_full_until: Time(0),
             last_urgent: 0,
             progress_at: Time(0),
@@ -322,7 +328,7 @@ impl RequestQueue {
         let Submission { slot, joined, args, reply_to, deadline } = submission;
         let bytes = args.as_args().bytes().len();
         // A short `SETRANGE` may create a long value, and must count as such for back pressure.
-        let padding = padding(args.as_args());
+        let padding = padding(args.as_args(), self.is_metered);
         self.bytes += bytes + padding;
         self.unsent_bytes += bytes;
         if bytes >= LONG_BYTES {
@@ -424,6 +430,27 @@ impl RequestQueue {
         // resend would be futile for as long as the last report counts.
         self.not_before = self.script(now).map_or(now + pause_micros, |script| script.until);
         true
+    }
+
+    /// Notes that a write has had a long reply.
+    pub(crate) fn on_long_write_reply(&mut self, now: Time) {
+        /// A node closes a client that has read nothing for this long, and so regains its memory.
+        const EXPECTED_MICROS: u64 = 1_000_000;
+        self.long_replies_until = now + EXPECTED_MICROS;
+    }
+
+    /// Pauses the queue, if its writes may have long replies and `lacks_room` for them holds.
+    #[inline]
+    pub(crate) fn pause_for_readers(
+        &mut self,
+        now: Time,
+        pause_micros: u64,
+        lacks_room: impl FnOnce() -> bool,
+    ) {
+        let has_writes = self.sent < self.writes.len();
+        if now < self.long_replies_until && now >= self.not_before && has_writes && lacks_room() {
+            self.not_before = now + pause_micros;
+        }
     }
 
     /// Like `on_refused`, for a target whose disk is full.

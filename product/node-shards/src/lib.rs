@@ -29,6 +29,7 @@ pub mod dormant;
 pub mod election_log;
 pub mod forwarded;
 pub mod garbage;
+mod grants;
 pub mod growth;
 pub mod held_replies;
 pub mod indexing;

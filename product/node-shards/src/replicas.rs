@@ -99,6 +99,8 @@ bitflags! {
         const LEADS = 1 << 13;
         /// The leader takes part in a cut.
         const BARRIERS = 1 << 14;
+        /// A request waits for a final grant of memory.
+        const AWAITS_MEMORY = 1 << 15;
     }
 }
 
@@ -125,6 +127,7 @@ impl Summary {
         flags.set(Flags::GARBAGE, replica.has_garbage());
         flags.set(Flags::LACKS_SNAPSHOT, replica.mending_snapshot().is_some());
         flags.set(Flags::TRANSACTIONS, machine.is_some_and(Machine::has_open_transactions));
+        flags.set(Flags::AWAITS_MEMORY, machine.and_then(Machine::memory_wait).is_some());
         let has_barriers = |lead: &LeaderState| lead.reads.barriers.are_active();
         flags.set(Flags::BARRIERS, replica.lead.as_ref().is_some_and(has_barriers));
         let mut wakeups_at = Time::NEVER;

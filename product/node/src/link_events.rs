@@ -413,6 +413,11 @@ impl Node {
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }
+            (Control::Memory(report), Some(node)) => {
+                if let Some(peer) = io.peers.map.get_mut(&node) {
+                    peer.memory_report = Some(report);
+                }
+            }
             (Control::Sentinel(message), Some(node)) => clients.on_sentinel_message(node, message),
             (Control::Probe(at), Some(node)) => io.queue_control(node, &Control::Echo(at)),
             (Control::Echo(at), Some(node)) => {

@@ -14,6 +14,7 @@ use flotilla_node_base::budget::overhead::Overhead;
 use flotilla_node_base::budget::{Budget, Buffer, Buffers};
 use flotilla_node_base::buffer_pool::BufferPool;
 use flotilla_node_base::event::{MemoryShare, MemoryUse, Now};
+use flotilla_node_base::gate::Gate;
 use flotilla_node_shards::replica::Replica;
 
 use crate::node::Node;
@@ -65,7 +66,10 @@ impl Node {
         facts.options.max_pending_bytes =
             facts.pending_bytes_at_start.min(facts.budget.in_flight() as usize / sharing_queues);
         facts.options.affordable_request_bytes = facts.budget.request_max();
-        facts.options.affordable_padding_bytes = facts.budget.padding_max();
+        // The meter knows whether the string exists already.
+        let is_metered = Gate::MeteredMemory.is_open(facts.level_for_clients());
+        facts.options.affordable_padding_bytes =
+            if is_metered { usize::MAX } else { facts.budget.padding_max() };
         clients.spend_budget(facts, io, shards, requests);
         shards.on_memory_use(facts, io, memory, now);
     }

@@ -68,6 +68,9 @@ impl Node {
                     low_water_mark = None;
                 }
                 Due::Send(node) => {
+                    requests.pause_for_readers(shard, now.time, || {
+                        clients.connections().reply_room(facts, usize::MAX) == 0
+                    });
                     requests.withdraw(facts, shard, now.time, |write| {
                         clients.withdraws(coordinator, write, now.time)
                     });
@@ -164,6 +167,10 @@ impl Node {
                     return self.on_moved(shard, write.generation, write.failed(may_be_applied));
                 };
                 let reply = &bytes[reply.clone()];
+                if is_long_or_postponed(reply.len()) {
+                    self.clients.connections_mut().note_reply(reply.len());
+                    self.requests.on_long_write_reply(shard, now.time);
+                }
                 if !write.is_uncertain() {
                     show_delivery(&self.facts, shard, write.reply_to, RequestId::Write(*seq));
                 }

@@ -13,12 +13,12 @@
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
-use super::full_reply_max;
 use super::reply_too_long;
 use super::{
     Failure, ReadCall, WriteCall, admit, check_lowered_limit, finish_reply, may_have_long_reply,
     run_read,
 };
+use super::{full_reply_max, memory};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Cost, Role, Route, Run, Spec, entry_of};
 use crate::hashing::hash_words;
@@ -77,13 +77,12 @@ pub(crate) fn has_long_reply(compound: Args<'_>) -> bool {
 }
 
 /// `FLOTILLA pack key command [key command ...]`
-#[expect(clippy::unnecessary_wraps, reason = "the functions of the table share one type")]
 pub(crate) fn write(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let scope = call.scope;
     run_each(call.args, out, |slot, args, reply| {
         call.state.write(&Scope { slot: Some(slot), ..*scope }, args, reply);
-    });
-    Ok(())
+        if call.state.context.meter.is_exceeded() { Err(Failure::NeedsMemory) } else { Ok(()) }
+    })
 }
 
 /// `FLOTILLA pack_ro key command [key command ...]`
@@ -102,17 +101,21 @@ pub(crate) fn read(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
             }
             _ => Err(Failure::NotExecutableHere),
         };
-        finish_reply(done, 0, reply);
-    });
-    Ok(())
+        match memory::with_cause(done) {
+            Err(Failure::NeedsMemory) => return Err(Failure::NeedsMemory),
+            done => finish_reply(done, 0, reply),
+        }
+        memory::reserve(reply.len() * memory::READ_REPLY_COPIES)
+    })
 }
 
-/// Runs the commands of a compound in order, and appends their replies.
+/// Runs the commands of a compound in order, and appends their replies. A lack of memory fails the
+/// whole compound, and the meter then rolls its writes back.
 fn run_each(
     compound: Args<'_>,
     out: &mut Vec<u8>,
-    mut run: impl FnMut(Slot, Args<'_>, &mut Vec<u8>),
-) {
+    mut run: impl FnMut(Slot, Args<'_>, &mut Vec<u8>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let end = out.len() + full_reply_max();
     let mut reply = Vec::new();
     for command in commands(compound) {
@@ -123,10 +126,11 @@ fn run_each(
             Some((_, args)) if out.len() > end && may_have_long_reply(args) => {
                 reply.extend(reply_too_long(full_reply_max()));
             }
-            Some((slot, args)) => run(slot, args, &mut reply),
+            Some((slot, args)) => run(slot, args, &mut reply)?,
         }
         encode::bulk(out, &reply);
     }
+    Ok(())
 }
 
 /// The commands of a compound with their slots; `None` for a malformed command.

@@ -63,6 +63,8 @@ pub(crate) enum Failure {
     ReplyTooLong,
     /// The command would process more than [`super::work_max`] elements.
     TooMuchWork,
+    /// The command would take more memory than [`super::memory`] has left for it.
+    NeedsMemory,
     /// KEYS: the shard has more than [`crate::limits::LISTED_KEYS_MAX`] keys.
     TooManyKeys,
     /// KEYS, SCAN: the pattern is longer than 1 KiB.
@@ -82,6 +84,14 @@ impl Failure {
         self.write_to(&mut reply);
         // Without the leading `-` and the final CRLF.
         reply.drain(1..reply.len() - 2).collect()
+    }
+
+    /// Whether the command has reached a limit, which also ends a script.
+    pub(crate) fn is_of_limit(&self) -> bool {
+        matches!(
+            self,
+            Self::TooMuchWork | Self::ReplyTooLong | Self::TooManyKeys | Self::NeedsMemory
+        )
     }
 
     /// The error for a negative number where 0 or more is required.
@@ -134,6 +144,7 @@ impl Failure {
             Self::TooMuchWork => {
                 b"ERR over a million elements would hold up everybody: ask for fewer at once"
             }
+            Self::NeedsMemory => super::NEEDS_MEMORY.as_bytes(),
             Self::TooManyKeys => {
                 b"ERR a shard has over a million keys: KEYS would hold up everybody, use SCAN"
             }

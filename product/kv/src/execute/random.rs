@@ -42,7 +42,7 @@ impl Random {
             return Ok(Vec::new());
         }
         if count > 0 {
-            return Ok(self.distinct_below(len, count as usize));
+            return self.reserve_distinct(len, count as usize);
         }
         let count = count.unsigned_abs();
         super::check_lowered_limit(usize::try_from(count).unwrap_or(usize::MAX))?;
@@ -50,11 +50,24 @@ impl Random {
         if count > work_max().min(super::MAX_REPLY_BYTES / ELEMENT_REPLY_BYTES_MIN) as u64 {
             return Err(Failure::OutOfRange);
         }
+        super::reserve(count as usize * size_of::<usize>())?;
         Ok((0..count).map(|_| self.below(len)).collect())
     }
 
+    /// Like `distinct_below`, if the numbers fit into the memory.
+    pub(crate) fn reserve_distinct(
+        &mut self,
+        end: usize,
+        count: usize,
+    ) -> Result<Vec<usize>, Failure> {
+        // The flags of all numbers, or the tree of the chosen ones, take at most this much each.
+        let chosen = count.min(end);
+        super::reserve(end.min(chosen * NUMBERS_PER_CHOSEN) + 2 * chosen * size_of::<usize>())?;
+        Ok(self.distinct_below(end, count))
+    }
+
     /// `count` distinct numbers below `end`, ascending; all of them if there are fewer [Floyd].
-    pub(crate) fn distinct_below(&mut self, end: usize, count: usize) -> Vec<usize> {
+    fn distinct_below(&mut self, end: usize, count: usize) -> Vec<usize> {
         if count >= end {
             return (0..end).collect();
         }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use flotilla_resp::encode;
 
-use super::{BYTES_PER_ELEMENT, Failure, check_lowered_limit, full_reply_max};
+use super::{BYTES_PER_ELEMENT, Failure, check_lowered_limit, full_reply_max, reserve_reply};
 use crate::values::StringView;
 
 /// Fails if reading so many bytes of a string exceeds a lowered limit.
@@ -28,6 +28,7 @@ pub(crate) fn write_range(
 ) -> Result<(), Failure> {
     match string {
         StringView::Flat(text) => {
+            reserve_reply(range.len())?;
             encode::bulk(out, &text[range]);
             Ok(())
         }
@@ -45,6 +46,7 @@ fn write_pieces(
         return Err(Failure::ReplyTooLong);
     }
     check_read(string, range.len())?;
+    reserve_reply(range.len())?;
     encode::bulk_with(out, range.len(), |out| {
         string.parts(range).for_each(|part| out.extend_from_slice(part));
     });

@@ -18,11 +18,11 @@ use std::cell::Cell;
 
 use flotilla_json::{BYTES_MAX, FLAT_BYTES_MAX};
 
-use super::{Failure, MAX_REPLY_BYTES};
+use super::{Failure, MAX_REPLY_BYTES, NEEDS_MEMORY, READ_REPLY_COPIES, memory};
 use crate::level::{Gate, is_gate_open};
 use crate::limits::{
-    LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, MAX_VALUE_BYTES, SMALL_WORK_MAX,
-    STRING_BYTES_MAX, WORK_MAX,
+    LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_VALUE_BYTES,
+    SMALL_WORK_MAX, STRING_BYTES_MAX, WORK_MAX,
 };
 pub(crate) use crate::values::string::BYTES_PER_ELEMENT;
 
@@ -84,10 +84,11 @@ pub(crate) fn lowered_limit() -> usize {
 /// The length in bytes that the reply of the running command may have.
 #[inline]
 pub(crate) fn reply_max() -> usize {
-    LOWERED_LIMIT.get().saturating_mul(REPLY_BYTES_PER_ELEMENT).min(full_reply_max())
+    let lowered = LOWERED_LIMIT.get().saturating_mul(REPLY_BYTES_PER_ELEMENT);
+    lowered.min(full_reply_max()).min(memory::reply_bytes_left())
 }
 
-/// The same without a lowered limit.
+/// The same without a lowered limit, and whatever the memory.
 #[inline]
 pub(crate) fn full_reply_max() -> usize {
     if is_gate_open(Gate::LargeValues) { REPLY_LIMIT.get() } else { MAX_REPLY_BYTES }
@@ -109,13 +110,22 @@ pub(crate) fn json_bytes_max() -> usize {
     if is_gate_open(Gate::JsonPieces) { BYTES_MAX } else { FLAT_BYTES_MAX }
 }
 
-/// Runs a read outside the log with another limit on its reply. No logged command may run
-/// meanwhile, since replicas would differ in its limit.
-pub fn with_reply_limit<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
-    REPLY_LIMIT.set(bytes);
-    let done = read();
+/// Runs a read outside the log, which may take this much memory with the copies of its reply. No
+/// logged command may run meanwhile, since replicas would differ in its limits.
+pub fn with_read_limit<T>(memory_bytes: usize, read: impl FnOnce() -> T) -> T {
+    REPLY_LIMIT.set(LONG_REPLY_BYTES_MAX);
+    let (done, _) = memory::within(memory_bytes, READ_REPLY_COPIES, read);
     REPLY_LIMIT.set(LARGE_WRITE_BYTES_MAX);
     done
+}
+
+/// The error for a read whose reply is above a node's present limit, which follows its free memory.
+pub fn read_reply_error(bytes_max: usize) -> Vec<u8> {
+    if bytes_max < LONG_REPLY_BYTES_MAX {
+        format!("-{NEEDS_MEMORY}\r\n").into()
+    } else {
+        reply_too_long(bytes_max)
+    }
 }
 
 /// The error for a reply above this limit.

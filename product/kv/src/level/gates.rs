@@ -146,6 +146,8 @@ gates! {
     UnwatchedGroups = 6,
     /// A flush may cover only some shards, and its effects then name each key.
     FlushesByKey = 6,
+    /// An entry limits the memory of its requests. A short script that reserves much is long.
+    MeteredMemory = 6,
     /// A long string is stored in pieces, and may have 512 MiB. Only the limit on work bounds the
     /// sources of `BITOP`.
     StringPieces = 6,

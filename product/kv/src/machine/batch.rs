@@ -20,6 +20,7 @@
 //! | fails check 3 | `NotOwner` | nothing, so the origin can route the command again |
 //! | is postponed by back pressure | `Void` | nothing, so a later epoch can bring the command again |
 //! | may have a long reply, while the session is full | an error | that error |
+//! | waits for memory ([`super::metered`]) | no answer yet | nothing |
 //! | runs | its reply | that reply |
 //!
 //! A command that names the whole shard has no slot, and so passes check 3 here. `refuses_outdated`
@@ -40,12 +41,13 @@ use flotilla_shard::Slot;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
+use super::groups::Group;
 use super::growth::{Excess, GrowthLimit};
+use super::metered::group_needs_memory;
 use super::moves::Moves;
-use super::postponed;
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, Room, WHOLE_SHARD};
-use crate::execute;
+use crate::execute::{self, Verdict};
 use crate::keyspace::{LOOKED_AT, Writer};
 use crate::scope::{Ownership, Scope};
 use crate::session::{Admission, Position, Session, UNSETTLED_REPLY_BYTES_MAX};
@@ -96,7 +98,7 @@ impl Machine {
                 let mut follows_group = false;
                 // Whether the previous command is joined to the next one.
                 let mut is_within_group = false;
-                let reply_bytes_max = postponed::threshold_bytes();
+                let reply_bytes_max = execution.state.context.kept_reply_bytes_max;
                 let growth = GrowthLimit::new(execution.state, chunk, room);
                 while commands.len() > 0 {
                     let prefetches = commands.len() >= PREFETCH_MIN
@@ -134,9 +136,15 @@ impl Machine {
                             break;
                         }
                         // Scripts and the requests of two-phase commit name the whole shard, and
-                        // may take locks. The call consumes further commands, so `hashes` no longer
-                        // fits.
-                        if command.slot == WHOLE_SHARD || execution.state.lock_queue().is_some() {
+                        // may take locks. A transaction that may need memory may need a rollback.
+                        // The call consumes further commands, so `hashes` no longer fits.
+                        if command.slot == WHOLE_SHARD
+                            || execution.state.lock_queue().is_some()
+                            || (command.joined
+                                && !is_within_group
+                                && execution.state.context.meter.is_on()
+                                && group_needs_memory(command, commands.clone()))
+                        {
                             execution.execute_joined(command, sender, &mut commands, &mut sink);
                             follows_group = true;
                             is_within_group = false;
@@ -155,7 +163,11 @@ impl Machine {
                         is_within_group = command.joined;
                         let hash = hashes.as_ref().map(|hashes| hashes[number]);
                         execution.set_writer(&command, command.joined, &sink);
-                        let outcome = execution.execute(&command, hash, &mut sink.answers.bytes);
+                        let out = &mut sink.answers.bytes;
+                        let Some(outcome) = execution.execute_alone(&command, hash, out) else {
+                            execution.queue_for_memory(&Group::from([command]), sender, &sink);
+                            continue;
+                        };
                         sink.report(command.seq, outcome);
                     }
                 }
@@ -220,22 +232,41 @@ impl Execution<'_> {
             && execute::may_have_long_reply(command.args)
     }
 
-    /// Executes a command at most once and appends its reply to `out`. `hash` is the hash of the
-    /// first argument, if known.
+    /// Executes a command at most once and without a limit on its memory, and appends its reply to
+    /// `out`.
+    pub(super) fn execute(&mut self, command: &ChunkCommand<'_>, out: &mut Vec<u8>) -> Outcome {
+        let is_alone = false;
+        self.execute_once(command, None, is_alone, out).expect("only a metered command waits")
+    }
+
+    /// Executes a command like `execute`, as a request of its own under the meter. `hash` is the
+    /// hash of the first argument, if known. Returns `None` if the command must wait for memory.
     #[inline(always)]
-    pub(super) fn execute(
+    pub(super) fn execute_alone(
         &mut self,
         command: &ChunkCommand<'_>,
         hash: Option<u64>,
         out: &mut Vec<u8>,
-    ) -> Outcome {
+    ) -> Option<Outcome> {
+        let is_alone = true;
+        self.execute_once(command, hash, is_alone, out)
+    }
+
+    #[inline(always)]
+    fn execute_once(
+        &mut self,
+        command: &ChunkCommand<'_>,
+        hash: Option<u64>,
+        is_alone: bool,
+        out: &mut Vec<u8>,
+    ) -> Option<Outcome> {
         let start = out.len();
         // Without the hints, the compiler takes a `SET` behind so many guards for rare, and stops
         // inlining its steps.
         match self.session.position(command.seq) {
             Position::Void => {
                 cold_path();
-                return Outcome::Void;
+                return Some(Outcome::Void);
             }
             Position::Recorded(reply) => {
                 cold_path();
@@ -247,19 +278,24 @@ impl Execution<'_> {
                 // The session records nothing, since the origin will route the command again.
                 let Some(scope) = scope else {
                     cold_path();
-                    return Outcome::NotOwner;
+                    return Some(Outcome::NotOwner);
                 };
                 if self.is_reply_cache_full(command) {
                     cold_path();
                     // Long replies of short commands must not fill the memory of every replica.
                     encode::error(out, REPLY_CACHE_FULL);
-                } else {
+                } else if !is_alone {
                     self.state.write_hashed(&scope, command.args, hash, out);
+                } else if self.state.write_alone(&scope, command.args, hash, out) == Verdict::Waits
+                {
+                    cold_path();
+                    out.truncate(start);
+                    return None;
                 }
                 self.session.record_at(place, command.seq, command.slot, &out[start..]);
             }
         }
-        Outcome::Reply(start..out.len())
+        Some(Outcome::Reply(start..out.len()))
     }
 }
 

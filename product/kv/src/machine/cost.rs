@@ -85,6 +85,10 @@ impl Machine {
         let payload_bytes = entry.len();
         // Other kinds of entries have no commands.
         let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
+        // A request has waited for this entry, since it takes too much memory for an ordinary one.
+        if entry.grant.is_some_and(|grant| grant.is_final) {
+            return LONG_SCRIPT_ELEMENTS;
+        }
         let commands = || {
             let queued = self.state.lock_queue().into_iter().flat_map(LockQueue::groups);
             let batches = entry.chunks().chain(queued.map(Chunk::validated));
@@ -169,7 +173,7 @@ impl Machine {
                 Cost::Arguments if scans_strings(spec) || compares_digest(spec, args) => values(),
                 Cost::Arguments if flushes_by_key(spec, args) => self.state.keyspace.len() as usize,
                 Cost::Arguments if draws_key(spec) => DRAW_ELEMENTS,
-                Cost::Arguments if pads_string(spec) => self.cost_of_padding(spec, args),
+                Cost::Arguments if spec.pads_string() => self.cost_of_padding(spec, args),
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 // Each argument of `SORT` may be a pattern, which costs a lookup for each element.
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
@@ -213,7 +217,7 @@ impl Machine {
     /// The work of a packed command that may do more than one pass over its value; 0 for others.
     /// A JSON command may read its document many times.
     fn cost_in_pack(&self, args: Args<'_>) -> usize {
-        let spec = entry_of(args).filter(|spec| spec.cost == Cost::Paths || pads_string(spec));
+        let spec = entry_of(args).filter(|spec| spec.cost == Cost::Paths || spec.pads_string());
         spec.map_or(0, |spec| self.cost_as(spec, args))
     }
 
@@ -261,13 +265,6 @@ impl Machine {
 /// Whether a command may go through the whole collections or documents at its keys.
 fn scans_values(spec: &Spec) -> bool {
     matches!(spec.cost, Cost::Values | Cost::Paths) || spec.role == Role::StreamRead
-}
-
-/// Whether a command may extend the string at its key up to an offset, as `SETRANGE` does.
-fn pads_string(spec: &Spec) -> bool {
-    spec.padding.is_some()
-        && matches!(spec.family, Family::String | Family::Bitmap)
-        && spec.has_one_key()
 }
 
 /// Whether a command is a flush whose effects name each key.

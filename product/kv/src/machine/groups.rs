@@ -16,7 +16,7 @@
 //! | commands with a script | [`super::scripts`] |
 //! | `HOLD` or `FINISH`: the prepare or the decision | [`super::two_phase`] |
 //! | a call over several shards, in its home | [`super::home`] |
-//! | anything else, also `RUN`: the primary's commit | `execute_all` |
+//! | anything else, also `RUN`: the primary's commit | [`super::metered`] |
 //!
 //! A *sink* collects the replies for the host.
 //!
@@ -31,6 +31,8 @@
 //! - A transaction's further request does overtake the waiters for its keys, since the request
 //!   continues the earlier place.
 
+use super::metered::argument_bytes;
+use crate::execute::Verdict;
 use flotilla_resp::encode;
 use smallvec::SmallVec;
 
@@ -108,8 +110,8 @@ impl Execution<'_> {
             && !is_of_move(group)
         {
             // Nothing is locked here, and the group locks nothing.
-            if !self.refuses_skipped(group, sink) {
-                self.execute_all(group, sink);
+            if !self.refuses_skipped(group, sink) && !self.execute_within_memory(group, sink) {
+                self.queue_for_memory(group, sender, sink);
             }
             return;
         }
@@ -244,7 +246,11 @@ impl Execution<'_> {
             }
             self.try_scripts(group, request, sender, sink);
         } else if let Some(hold) = Hold::of(group[0].args) {
-            self.hold(group, hold, request, sink);
+            match self.rehearse(group) {
+                Verdict::Fits => self.hold(group, hold, request, sink),
+                Verdict::Waits => self.defer_for_memory(group, request, sender, sink),
+                Verdict::Refused => self.refuse_for_memory(group, sink),
+            }
         } else if let Some(call) = HomeCall::of(group[0].args) {
             self.compute(group, &call, request, sink);
         } else if let Some(finish) = Finish::of(group[0].args) {
@@ -260,14 +266,14 @@ impl Execution<'_> {
             }
             // The command's own function only replies.
             self.execute_all(group, sink);
-        } else {
-            self.execute_all(group, sink);
+        } else if !self.execute_within_memory(group, sink) {
+            self.defer_for_memory(group, request, sender, sink);
         }
     }
 
-    /// Executes a group without a look at the locks. Once a command aborts the transaction, as
-    /// `RUN` does for a broken watch, the rest get null replies. The session records those too, so
-    /// that a resent command does not run.
+    /// Executes a group without a look at the locks or the memory. Once a command aborts the
+    /// transaction, as `RUN` does for a broken watch, the rest get null replies. The session
+    /// records those too, so that a resent command does not run.
     pub(super) fn execute_all(&mut self, group: &Group<'_>, sink: &mut AnswerSink<'_>) {
         let mut is_aborted = false;
         for (at, command) in group.iter().enumerate() {
@@ -276,7 +282,7 @@ impl Execution<'_> {
             let outcome = if is_aborted {
                 self.reply_without_executing(command, encode::null, out)
             } else {
-                self.execute(command, None, out)
+                self.execute(command, out)
             };
             is_aborted |= std::mem::take(&mut self.state.context.is_aborted);
             sink.report(command.seq, outcome);
@@ -379,7 +385,7 @@ pub(super) fn prefetch(keyspace: &Keyspace, group: &Group<'_>, at: usize) {
 
 /// Encodes a group as a batch of its own, the form in which the lock queue stores the group.
 pub(super) fn bytes_of(head: &ChunkHead, sender: u8, group: &Group<'_>) -> Vec<u8> {
-    let bytes = group.iter().map(|command| command.args.bytes().len()).sum();
+    let bytes = argument_bytes(group);
     // The first batch of an epoch lists the origin's pending commands. The session has used that
     // list already, and the list may be long, so the stored group omits it.
     let head = ChunkHead { unsettled: None, ..*head };

@@ -23,7 +23,7 @@
 //! | `Busy` | has met a locked key, or an expired lent key under a watch | none |
 //! | `Lacks` | needs keys that were not lent | held, on all own keys that it has read |
 //! | `Asks` | needs a reply of the client's node, as to `INFO` | none |
-//! | none yet | runs again as a long one | a waiting place, deferred to the next entry |
+//! | none yet | runs again as a long one, or with more memory | a waiting place, deferred to the next entry |
 //!
 //! `transactions/lock_queue.rs` explains the lock queue and its places.
 //!
@@ -49,7 +49,7 @@ use crate::exclusive::scope_of;
 use crate::execute::home_call::{HomeCall, HomeReply, ShardDumps, TOO_MUCH};
 use crate::execute::lending::{self, LentValue, Loan};
 use crate::execute::transaction_commands::watcher_in;
-use crate::execute::{MAX_REPLY_BYTES, take_work};
+use crate::execute::{MAX_REPLY_BYTES, Verdict, take_work};
 use crate::feed::Tag;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, TableId};
 use crate::level::Gate;
@@ -80,11 +80,12 @@ impl Execution<'_> {
             // Even storing the lent values would hold up the event loop, so the call becomes a long
             // one without a first run.
             if call.is_bulky() && !call.is_long {
-                return self.end_without_commit(group, call, attempt, sink);
+                return self.end_without_commit(group, call, attempt, Verdict::Fits, sink);
             }
             // The bytes count against the entry's budget for scripts, like instructions.
             self.state.context.note_script(call.bytes() as u64);
             let mut committed = None;
+            self.state.begin_request(call.bytes());
             if !lent_to(call).all(|value| value.store(self.state, self.clock_ms)) {
                 attempt.stop = Some((Stop::AtLimit, TOO_MUCH.to_vec()));
             } else if call.is_watched && lent_to(call).any(|value| self.has_expired(value)) {
@@ -99,7 +100,8 @@ impl Execution<'_> {
             for value in lent_to(call) {
                 self.state.keyspace.remove(self.table_of(value), value.key, BEFORE_ANY_EXPIRY_MS);
             }
-            committed.or_else(|| self.end_without_commit(group, call, attempt, sink))
+            let verdict = self.state.end_request();
+            committed.or_else(|| self.end_without_commit(group, call, attempt, verdict, sink))
         });
         if let Some(reply) = reply {
             self.reply_to_group(group, |out| reply.write_to(out), sink);
@@ -165,7 +167,8 @@ impl Execution<'_> {
             reply_bytes + results.iter().map(|(_, it)| it.len()).sum::<usize>() <= MAX_REPLY_BYTES
         };
         if !attempt.has_failed() {
-            if let Some(results) = self.changed_values(call).filter(fits) {
+            let results = self.changed_values(call).filter(fits);
+            if let Some(results) = results.filter(|_| !self.state.context.meter.is_exceeded()) {
                 self.state.keyspace.keep_attempt();
                 let shards: Vec<u32> = call.dumps.iter().map(|(shard, _)| *shard).collect();
                 self.state.keyspace.end_unit_with(Tag::Committed, || call.id.feed_words(&shards));
@@ -195,7 +198,9 @@ impl Execution<'_> {
             replies.push(reply);
             let Some(attempt) = &mut self.state.context.attempt else { break };
             // A long call has the full limits, so there the error is the command's ordinary reply.
-            if !fits && !call.is_long {
+            if self.state.context.meter.is_exceeded() {
+                attempt.stop = Some(Stop::for_memory());
+            } else if !fits && !call.is_long {
                 attempt.stop = Some((Stop::IsLong, Vec::new()));
             }
             // A call that lacks keys goes on, so that one run finds the keys of all its commands.
@@ -218,7 +223,8 @@ impl Execution<'_> {
             self.state.write(&Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned }, args, out);
             return true;
         }
-        let keys = pattern_keys(self.state, args, now_ms, elements_max(is_long));
+        let keys =
+            self.state.within_memory(|it| pattern_keys(it, args, now_ms, elements_max(is_long)));
         // The search for the keys of `SORT` has reached a limit. The command must not run, since it
         // would take the keys of other shards for absent.
         if keys.is_none() && Gate::BoundedPatternKeys.is_open(self.state.context.level) {
@@ -281,6 +287,7 @@ impl Execution<'_> {
         group: &Group<'_>,
         call: &HomeCall<'_>,
         attempt: Attempt,
+        verdict: Verdict,
         sink: &AnswerSink<'_>,
     ) -> Option<HomeReply> {
         let is_cross_shard = attempt.is_cross_shard();
@@ -317,9 +324,14 @@ impl Execution<'_> {
         if let Some(notes) = questions {
             return Some(HomeReply::Asks(notes.questions));
         }
-        // The call has failed under the full limits.
-        if call.is_long && !needs_trial {
-            return Some(HomeReply::Failed(stop.map_or(TOO_MUCH.to_vec(), |(_, error)| error)));
+        match verdict {
+            Verdict::Refused => return Some(HomeReply::Failed(Stop::for_memory().1)),
+            Verdict::Waits => self.note_memory_wait(),
+            // The call has failed under the full limits.
+            Verdict::Fits if call.is_long && !needs_trial => {
+                return Some(HomeReply::Failed(stop.map_or(TOO_MUCH.to_vec(), |(_, error)| error)));
+            }
+            Verdict::Fits => {}
         }
         // The call runs again as a long one. A long call that has spent its budget of instructions
         // too is suspended for a trial (`trial.rs`).

@@ -14,18 +14,31 @@ use super::answers::{AnswerSink, Outcome};
 use super::batch::Execution;
 use super::groups::{Group, group_of};
 use super::trial::awaits_verdict;
-use crate::entry::{Chunk, ChunkCommand};
+use crate::entry::{Chunk, ChunkCommand, EntryView};
 use crate::execute::may_have_long_reply;
 use crate::level::Gate;
 use crate::limits::UNSETTLED_REPLY_BYTES_MAX;
 use crate::rare::{Branch, Limit};
 use crate::transactions::{QueuedGroup, State};
 
-/// The size of a session's replies from which writes are postponed. The other half of the limit is
-/// for the replies of one group, which can't stop halfway.
+/// A session's replies get one in so many parts of a batch's room: each node has a session, and
+/// each reply exists several times on its way.
+const ROOM_PARTS: u64 = 8;
+/// Each postponement costs a round trip, so a session may always keep this much.
+const THRESHOLD_BYTES_MIN: usize = 1 << 20;
+
+/// The size of a session's replies from which an entry postpones writes. That is at most half of
+/// the limit, and the other half is for the replies of one group, which can't stop halfway.
 #[inline]
-pub(super) fn threshold_bytes() -> usize {
-    Limit::LongReplyBytes.of(UNSETTLED_REPLY_BYTES_MAX / 2, 256)
+pub(super) fn threshold_bytes(entry: &EntryView<'_>) -> usize {
+    let most = UNSETTLED_REPLY_BYTES_MAX / 2;
+    let bytes = match (entry.grant, entry.room) {
+        (Some(_), Some(room)) => {
+            ((room.bytes / ROOM_PARTS) as usize).clamp(THRESHOLD_BYTES_MIN, most)
+        }
+        _ => most,
+    };
+    Limit::LongReplyBytes.of(bytes, 256)
 }
 
 impl Execution<'_> {
@@ -88,7 +101,8 @@ impl Execution<'_> {
     /// Whether the group may have a long reply, and the replies to earlier commands fill the
     /// session.
     fn lacks_reply_room(&self, group: &Group<'_>) -> bool {
-        if self.session.reply_bytes() < threshold_bytes() {
+        let threshold_bytes = self.state.context.kept_reply_bytes_max;
+        if self.session.reply_bytes() < threshold_bytes {
             return false;
         }
         // Entries of lower feature levels must replay as they ran.
@@ -100,7 +114,7 @@ impl Execution<'_> {
         // never get them, and the group would wait for ever. A resent group that has a reply gives
         // `None`, and is not postponed.
         group.iter().any(|command| may_have_long_reply(command.args))
-            && self.session.reply_bytes_before(group[0].seq) >= Some(threshold_bytes())
+            && self.session.reply_bytes_before(group[0].seq) >= Some(threshold_bytes)
     }
 }
 

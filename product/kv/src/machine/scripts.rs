@@ -11,7 +11,8 @@
 //! | needs keys of other shards, or a source that the shard lacks | gets a reply that lists the missing input |
 //! | needs a reply of the client's node, as to `INFO` | gets a reply that lists the questions |
 //! | is long: too much work for the event loop | is deferred to the next entry, and marked so that the host applies that entry as a job |
-//! | reaches a limit | gets the error, or is suspended for a [trial](super::trial) |
+//! | needs more memory than its entry grants | is deferred as a long one, or gets `OOM` ([`super::metered`]) |
+//! | reaches another limit | gets the error, or is suspended for a [trial](super::trial) |
 //!
 //! Below feature level 2 no script counts as long, and a limit undoes nothing. Entries of those
 //! levels must replay as they ran.
@@ -23,6 +24,8 @@
 //! Invariant: the session records a group's replies only once the attempt's outcome is known. A
 //! deferred or waiting group has none, and so can run again.
 
+use super::metered::argument_bytes;
+use crate::execute::Verdict;
 use flotilla_resp::encode;
 use smallvec::SmallVec;
 
@@ -89,10 +92,12 @@ impl Execution<'_> {
             self.state.keyspace.begin_attempt(Gate::ScriptBudgets.is_open(level));
         }
         let start = sink.answers.bytes.len();
+        self.state.begin_request(argument_bytes(group));
         let ends = self.execute_unrecorded(group, level, sink);
         let attempt = self.state.take_attempt();
         if let Some(ends) = ends {
             self.state.keyspace.keep_attempt();
+            self.state.end_request();
             return self.record_all(group, start, &ends, sink);
         }
         self.state.keyspace.undo_attempt();
@@ -108,6 +113,7 @@ impl Execution<'_> {
         sender: Option<u8>,
         sink: &mut AnswerSink<'_>,
     ) {
+        let awaits_memory = self.state.end_request() == Verdict::Waits;
         let lacks_input = attempt.lacks_input();
         let needs_trial = attempt.needs_trial;
         let Attempt { place, locks, must_wait, mut needs, others, questions, stop, .. } = attempt;
@@ -129,11 +135,15 @@ impl Execution<'_> {
         } else if let Some(notes) = questions {
             // The notes carry the questions, around a null in place of the script's reply.
             self.reply_to_group(group, |out| notes.write_around(b"_\r\n", out), sink);
-        } else if let Some((Stop::AtLimit, error)) = stop.filter(|_| !needs_trial) {
+        } else if let Some((Stop::AtLimit, error)) = stop.filter(|_| !needs_trial && !awaits_memory)
+        {
             self.reply_to_group(group, |out| out.extend_from_slice(&error), sink);
         } else {
-            // The group is long, or needs a trial. The group keeps its place, so no command on its
-            // keys or from its connection overtakes it.
+            if awaits_memory {
+                self.note_memory_wait();
+            }
+            // The group is long, or needs a trial or more memory. The group keeps its place, so no
+            // command on its keys or from its connection overtakes it.
             let marked: Vec<Option<ArgsBuf>> =
                 group.iter().map(|it| marked_as_long(it.args, needs_trial)).collect();
             let long = group.iter().zip(&marked).map(|(command, marked)| ChunkCommand {
@@ -198,7 +208,9 @@ impl Execution<'_> {
             is_aborted |= std::mem::take(&mut self.state.context.is_aborted);
             ends.push(sink.answers.bytes.len());
             let attempt = self.state.context.attempt.as_mut()?;
-            if !fits {
+            if self.state.context.meter.is_exceeded() {
+                attempt.stop = Some(Stop::for_memory());
+            } else if !fits {
                 attempt.stop = Some((Stop::IsLong, Vec::new()));
             }
             if attempt.has_failed() {
@@ -210,7 +222,7 @@ impl Execution<'_> {
 
     /// Records the replies of executed commands in the session, and reports them. The replies lie
     /// in the sink's buffer, from `start` to each of `ends`.
-    fn record_all(
+    pub(super) fn record_all(
         &mut self,
         group: &Group<'_>,
         start: usize,

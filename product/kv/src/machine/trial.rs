@@ -17,10 +17,12 @@
 //! | 8 | the group's place in the lock queue |
 //! | 1 | 1: every replica runs the group; 0: the group fails |
 //! | 8 + 8, or the rest | the trial's seed and the granted instructions, or the error reply |
+//! | 8 | from level 6 on, after the instructions: the table's limit in a final grant, if any |
 //!
 //! A verdict does not advance the clock, so the script sees the time of its trial. A script that
 //! takes another path all the same, and spends the granted instructions, is suspended again.
 
+use super::metered::argument_bytes;
 use flotilla_lua::Interrupt;
 
 use super::Machine;
@@ -29,9 +31,9 @@ use super::batch::Execution;
 use super::groups::{Group, LockRequest};
 use crate::args::{Args, Malformed, Reader};
 use crate::command::{TABLE_VERSION, table_version};
-use crate::entry::{Chunk, Origin};
+use crate::entry::{Chunk, Grant, Origin};
 use crate::execute::home_call::{HomeCall, HomeReply, commands_of, is_home_call, is_long_call};
-use crate::execute::{WORK_PER_BYTE, charge};
+use crate::execute::{Meter, WORK_PER_BYTE, charge};
 use crate::level::Gate;
 use crate::scripts::{
     Attempt, Budget, SHORT_INSTRUCTIONS_MAX, ScriptCall, is_long, is_script, is_suspended,
@@ -71,6 +73,8 @@ pub enum TrialVerdict {
         seed: u64,
         /// The budget of the group's scripts.
         instructions: u64,
+        /// The limit of the trial's final grant of memory, if it had one.
+        table_bytes_max: Option<u64>,
     },
     /// The group never runs, and gets this error reply.
     Fail(Vec<u8>),
@@ -84,9 +88,10 @@ impl TrialVerdict {
         entry.extend(place.to_le_bytes());
         entry.push(u8::from(matches!(self, Self::Run { .. })));
         match self {
-            Self::Run { seed, instructions } => {
+            Self::Run { seed, instructions, table_bytes_max } => {
                 entry.extend(seed.to_le_bytes());
                 entry.extend(instructions.to_le_bytes());
+                entry.extend(table_bytes_max.iter().flat_map(|bytes| bytes.to_le_bytes()));
             }
             Self::Fail(error) => entry.extend(error),
         }
@@ -111,7 +116,8 @@ impl VerdictEntry {
         } else {
             let seed = reader.u64("seed")?;
             let instructions = reader.u64("budget")?;
-            TrialVerdict::Run { seed, instructions }
+            let table_bytes_max = (reader.left() > 0).then(|| reader.u64("grant")).transpose()?;
+            TrialVerdict::Run { seed, instructions, table_bytes_max }
         };
         Ok(Self { table_version, place, verdict })
     }
@@ -149,12 +155,14 @@ impl Machine {
     }
 
     /// Runs the group at `place` for at most `instructions`, or until `interrupt`, and undoes the
-    /// run. Panics if the replicated state has changed all the same.
+    /// run. The group may take `memory_bytes`, which must be `None` below feature level 6. Panics
+    /// if the replicated state has changed all the same.
     pub fn try_script(
         &mut self,
         place: u64,
         level: u8,
         instructions: u64,
+        memory_bytes: Option<u64>,
         interrupt: Interrupt,
     ) -> TrialVerdict {
         // An entry seeds its random choices with its index. The verdict carries this seed.
@@ -162,8 +170,10 @@ impl Machine {
         let level = level.max(Gate::KillableScripts.level());
         let hash_before = self.state_hash();
         let budget = Budget::of(instructions, Some(interrupt));
+        let table_bytes_max = memory_bytes.map(|bytes| self.bytes().saturating_add(bytes));
+        let meter = final_meter(table_bytes_max);
         // A group that is gone spends nothing, and its verdict will run nothing.
-        let used = self.run_trial(place, seed, level, budget).unwrap_or_default();
+        let used = self.run_trial(place, seed, level, budget, meter).unwrap_or_default();
         assert_eq!(self.state_hash(), hash_before, "a trial leaves the replicated state as it was");
         charge(used.spent * WORK_PER_BYTE);
         // Only a kill or a limit fails the group. A script's own error is an ordinary result.
@@ -171,11 +181,18 @@ impl Machine {
             return TrialVerdict::Fail(error);
         }
         let instructions = BUDGET_FACTOR * used.spent + SHORT_INSTRUCTIONS_MAX;
-        TrialVerdict::Run { seed, instructions }
+        TrialVerdict::Run { seed, instructions, table_bytes_max }
     }
 
     /// Returns the used budget; `None` if the group or its session is gone.
-    fn run_trial(&mut self, place: u64, seed: u64, level: u8, budget: Budget) -> Option<Budget> {
+    fn run_trial(
+        &mut self,
+        place: u64,
+        seed: u64,
+        level: u8,
+        budget: Budget,
+        meter: Meter,
+    ) -> Option<Budget> {
         let QueuedGroup { locks, group, .. } = self.state.lock_queue()?.place(place)?.clone();
         let chunk = Chunk::validated(&group);
         let head = chunk.head();
@@ -186,6 +203,8 @@ impl Machine {
         let clock_ms = self.clock_ms;
         self.state.without_trace(seed, level, |state| {
             state.context.budget = budget;
+            state.context.meter = meter;
+            state.begin_request(argument_bytes(&group));
             let mut execution = Execution { state, ownership, moves, clock_ms, session };
             if let Some(call) = HomeCall::of(group[0].args) {
                 execution.try_call(&call, LockRequest { place, locks });
@@ -257,7 +276,8 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         match verdict {
-            TrialVerdict::Run { seed, instructions } => {
+            TrialVerdict::Run { seed, instructions, table_bytes_max } => {
+                self.state.context.meter = final_meter(table_bytes_max);
                 self.state.set_random_seed(seed);
                 // Without an interrupt, the run ends at the same instruction on every replica.
                 self.state.context.budget = Budget::of(instructions, None);
@@ -275,6 +295,11 @@ impl Execution<'_> {
             TrialVerdict::Fail(error) => self.reply_to_group(group, |out| out.extend(&error), sink),
         }
     }
+}
+
+/// The meter of a trial, and of the run that repeats it.
+fn final_meter(table_bytes_max: Option<u64>) -> Meter {
+    Meter::new(table_bytes_max.map(|table_bytes_max| Grant { table_bytes_max, is_final: true }))
 }
 
 /// Whether an entry is a verdict.

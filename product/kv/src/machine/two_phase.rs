@@ -146,7 +146,7 @@ impl Execution<'_> {
                 let events = events.get(1..).unwrap_or_default();
                 self.reply_without_executing(command, |out| write_report(events, out), out)
             } else {
-                self.execute(command, None, out)
+                self.execute(command, out)
             };
             sink.report(command.seq, outcome);
             if records_events {

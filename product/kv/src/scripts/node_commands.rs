@@ -73,7 +73,9 @@ impl Runner<'_, '_> {
         } else {
             self.run.to_publish.push(message);
         }
-        self.published_bytes += words[1].len() + words[2].len() + size_of::<Message>();
+        let bytes = words[1].len() + words[2].len() + size_of::<Message>();
+        self.published_bytes += bytes;
+        self.host.state.context.meter.add_reply(bytes);
         if let Some(receivers) = self.setting.receivers(words[1], is_sharded) {
             return Value::Integer(receivers as i64);
         }

@@ -34,7 +34,7 @@ use crate::command::{
     Combine, Cost, Family, Flag, PartReply, Rejected, Role, Spec, entry_of, find, resolve, split,
 };
 use crate::commands::generic::sort;
-use crate::execute::{OUT_OF_MEMORY, take_work, with_limit};
+use crate::execute::{NEEDS_MEMORY, OUT_OF_MEMORY, take_work, with_limit};
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::level::Gate;
 use crate::level::set_level;
@@ -83,6 +83,12 @@ const BUFFER_BYTES: usize = 512;
 
 /// The initial size of the buffer for the script's own reply.
 const REPLY_BYTES: usize = 64;
+
+/// A command's arguments exist in Lua, in the buffer for commands, and in the parts of the command.
+const ARGUMENT_COPIES: usize = 2;
+
+/// The memory of a shorter reply to a command is not worth counting.
+const COUNTED_REPLY_BYTES_MIN: usize = 4 << 10;
 
 const UNEXPECTED_REPLY: &str = "ERR a command gave a reply of an unexpected form";
 
@@ -192,6 +198,13 @@ pub enum Stop {
     AtLimit,
 }
 
+impl Stop {
+    /// The stop of a request that has exceeded its memory, with the error reply.
+    pub fn for_memory() -> (Self, Vec<u8>) {
+        (Self::AtLimit, format!("-{NEEDS_MEMORY}\r\n").into_bytes())
+    }
+}
+
 /// Runs a script whose source is in `call`, in a setting.
 pub fn run_script_with(
     host: ScriptHost<'_>,
@@ -228,7 +241,9 @@ pub(super) fn run_call(
     let cached = host.state.scripts.text(&call.sha1);
     let owner = cached.as_ref();
     let function = *function;
-    let run = Run { script, owner, function, keys, args, seed, level, instructions };
+    let heap_bytes_max = host.state.context.meter.script_bytes_max();
+    let run =
+        Run { script, owner, function, keys, args, seed, level, instructions, heap_bytes_max };
     let mut runner = Runner::new(host, setting, access);
     runner.host.state.context.is_in_script = Gate::ScriptSettings.is_open(level);
     let (mut reply, work, loading, stopped) = with_engine(|engine| {
@@ -268,6 +283,17 @@ pub(super) fn run_call(
     run.notes.calls.end(&reply);
     run.reply = Vec::with_capacity(REPLY_BYTES);
     encode::value(&mut run.reply, &reply);
+    let meter = &mut state.context.meter;
+    meter.set_script_bytes(0);
+    meter.add_reply(run.reply.len());
+    if stopped == Some(Limit::FreeMemory) {
+        meter.exceed();
+    }
+    if meter.is_exceeded() {
+        let (stop, error) = Stop::for_memory();
+        run.stop = Some(stop);
+        run.reply = error;
+    }
     // A long script that spends its budget gets a trial (`machine/trial.rs`). A script whose
     // command has reached a limit gets none.
     if setting.may_suspend && !is_short {
@@ -354,6 +380,14 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// Executes a command of the script.
     fn call(&mut self, command: &Command<'_>, is_read_only: bool) -> Value {
+        let argument_bytes: usize = command.args.iter().map(|argument| argument.len()).sum();
+        let meter = &mut self.host.state.context.meter;
+        meter.set_script_bytes(command.heap_bytes + ARGUMENT_COPIES * argument_bytes);
+        if meter.is_exceeded() {
+            self.limit_error = Some(NEEDS_MEMORY.to_owned());
+            command.work.set(STOPPING_WORK);
+            return Value::Error(NEEDS_MEMORY.to_owned());
+        }
         let mut buffer = self.args.take().unwrap_or_default();
         buffer.set(command.args.iter().copied());
         buffer.set_database(self.host.database);
@@ -365,12 +399,18 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         self.longest_command_bytes = self.longest_command_bytes.max(buffer.as_args().bytes().len());
         self.args = Some(buffer);
+        command.heap_bytes_max.set(self.host.state.context.meter.script_bytes_max());
         reply.unwrap_or_else(|text| Value::Error(text.to_owned()))
     }
 
     /// Whether the script's commands have reached a limit.
     fn is_at_limit(&mut self) -> bool {
-        if self.host.state.keyspace.bytes() > self.bytes_before + GROWTH_BYTES_MAX {
+        let meter = &self.host.state.context.meter;
+        let has_grown_much =
+            self.host.state.keyspace.bytes() > self.bytes_before + GROWTH_BYTES_MAX;
+        if meter.is_exceeded() {
+            self.limit_error = Some(NEEDS_MEMORY.to_owned());
+        } else if has_grown_much && !meter.is_on() {
             self.limit_error = Some(TOO_MUCH_GROWTH.to_owned());
         } else if self.published_bytes > PUBLISHED_BYTES_MAX {
             self.limit_error = Some(TOO_MUCH_PUBLISHED.to_owned());
@@ -514,6 +554,13 @@ impl<'a, 'b> Runner<'a, 'b> {
             flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
         }
         self.reply = out;
+        if self.reply.len() >= COUNTED_REPLY_BYTES_MIN {
+            let meter = &mut self.host.state.context.meter;
+            meter.add_script_bytes(parsed_bytes(&self.reply));
+            if meter.is_exceeded() {
+                return Err(NEEDS_MEMORY);
+            }
+        }
         match parse_value(&self.reply) {
             Ok(Some((value, _))) => Ok(value),
             _ => Err(UNEXPECTED_REPLY),
@@ -584,7 +631,8 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.admit(database, key);
         }
         if spec.reads_pattern_keys(args) {
-            for key in all_pattern_keys(self.host.state, args, self.host.now_ms)? {
+            let now_ms = self.host.now_ms;
+            for key in self.host.state.within_memory(|it| all_pattern_keys(it, args, now_ms))? {
                 self.admit(database, &key);
             }
         }
@@ -623,6 +671,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         let replies = parts.iter().map(|part| {
             let mut reply = Vec::new();
             self.execute_in(Some(part.slot), part.args.as_args(), &mut reply);
+            self.host.state.context.meter.add_script_bytes(reply.len());
             reply
         });
         let replies: Vec<Vec<u8>> = replies.collect();
@@ -646,6 +695,12 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.limit_error = Some(text.trim_end().to_owned());
         }
     }
+}
+
+/// The memory of a reply together with its parsed form, in which a line is at most one value.
+fn parsed_bytes(reply: &[u8]) -> usize {
+    let values = if reply.starts_with(b"$") { 1 } else { reply.split(|it| *it == b'\n').count() };
+    2 * reply.len() + values * size_of::<Value>()
 }
 
 /// The keys that a command names by patterns; `None` if their search would process more than

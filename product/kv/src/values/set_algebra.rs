@@ -132,6 +132,15 @@ pub(crate) fn union<'a>(sets: &[Set<'a>], limit: usize) -> Result<Vec<Member<'a>
     Ok(members)
 }
 
+/// Whether changing `largest` by the other sets' members is cheaper than building a new set.
+pub(crate) fn has_few_changes<'a>(
+    largest: Set<'a>,
+    others: impl Iterator<Item = Set<'a>>,
+    limit: usize,
+) -> bool {
+    others.map(Set::len).sum::<usize>() < largest.len().min(limit) / BUILT_PER_CHANGE
+}
+
 /// A copy-on-write clone of `largest`, with the other sets' members added or removed: cheap if
 /// these are few. For a difference, `largest` is the set to subtract from. `None` if that set is
 /// not a tree, if building a new tree is cheaper, or if the changes cost as much as visiting
@@ -142,8 +151,7 @@ pub(crate) fn changed<'a>(
     are_added: bool,
     limit: usize,
 ) -> Option<SetEdit> {
-    let changes: usize = others.clone().map(Set::len).sum();
-    if changes >= largest.len().min(limit) / BUILT_PER_CHANGE {
+    if !has_few_changes(largest, others.clone(), limit) {
         return None;
     }
     let mut set = SetEdit::shared_with(largest)?;

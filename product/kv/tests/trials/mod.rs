@@ -31,7 +31,7 @@ impl Shard {
     }
 
     fn trial(&mut self, place: u64) -> TrialVerdict {
-        self.machines[0].try_script(place, 3, TRIED, Interrupt::default())
+        self.machines[0].try_script(place, 3, TRIED, None, Interrupt::default())
     }
 
     fn decide(&mut self, place: u64, verdict: &TrialVerdict) -> String {
@@ -78,7 +78,7 @@ fn the_scripts_of_a_transaction_share_one_budget() {
     let (mut shard, call) = (Shard::whole(), long_call("for i = 1, 3e4 do end return 1"));
     assert_eq!(shard.apply(1, std::slice::from_ref(&call)).len(), 1);
     let place = shard.suspend(&[call.clone(), call]);
-    let too_small = TrialVerdict::Run { seed: 1, instructions: UNTRIED };
+    let too_small = TrialVerdict::Run { seed: 1, instructions: UNTRIED, table_bytes_max: None };
     assert_eq!(shard.decide(place, &too_small), "", "the group is suspended again");
     let verdict = shard.trial(place);
     assert_eq!(shard.decide(place, &verdict), ":1 :1 ");
@@ -88,7 +88,7 @@ fn the_scripts_of_a_transaction_share_one_budget() {
 fn a_verdict_has_the_seed_of_the_next_entry_and_twice_the_work_of_its_trial() {
     let mut shard = Shard::whole();
     let place = shard.suspend(&[long_call("for i = 1, 1e6 do end")]);
-    let TrialVerdict::Run { seed, instructions } = shard.trial(place) else {
+    let TrialVerdict::Run { seed, instructions, .. } = shard.trial(place) else {
         panic!("the script ends")
     };
     assert_eq!(seed, shard.machines[0].applied_index() + 1);

@@ -194,7 +194,7 @@ pub(super) unsafe extern "C-unwind" fn count(state: *mut ffi::State, record: *mu
             ffi::lua_error(state);
         }
         // Lua collects only once the heap has doubled, which may be beyond the limit.
-        if (*host).heap.used_bytes() > (*host).memory_bytes / 2 {
+        if (*host).heap.used_bytes() > (*host).limits.live_bytes / 2 {
             collect(state);
         }
     }
@@ -209,7 +209,7 @@ pub(super) unsafe fn collect(state: *mut ffi::State) -> bool {
         // A script that lives near its limit would otherwise collect at every check. An eighth of
         // the limit must be allocated between two such collections.
         let allocated = (*host).heap.allocated_bytes() - (*host).collected_bytes;
-        let is_worth_it = allocated >= (*host).memory_bytes as u64 / 8;
+        let is_worth_it = allocated >= (*host).limits.live_bytes as u64 / 8;
         if is_worth_it {
             collect_now(state);
         }
@@ -255,10 +255,9 @@ pub(super) unsafe extern "C" fn allocate(
     let host = data.cast::<Host>();
     // SAFETY: `data` is the host, which is never borrowed while Lua code runs.
     unsafe {
-        let limit = (*host).memory_bytes;
         let grows = new > old;
         let heap = &mut (*host).heap;
-        let is_over = grows && !(*host).is_inside && heap.used_bytes() - old + new > limit;
+        let is_over = grows && !(*host).is_inside && !(*host).limits.has_room(heap, new - old);
         let block = if is_over { ptr::null_mut() } else { heap.resize(block.cast(), old, new) };
         if block.is_null() && new != 0 {
             (*host).refuse_memory();

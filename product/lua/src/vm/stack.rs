@@ -125,15 +125,25 @@ impl Lua {
     /// Whether `bytes` more bytes fit both into the script's limit and into the heap's region.
     fn has_room(&self, bytes: usize) -> bool {
         // SAFETY: only numbers are read, and no Lua code runs meanwhile.
-        let (limit, used, untouched) = unsafe {
-            let host = self.host;
-            let heap = &(*host).heap;
-            ((*host).memory_bytes, heap.used_bytes(), heap.untouched_bytes())
-        };
-        let after = used.saturating_add(bytes);
+        let host = unsafe { &*self.host };
+        let after = host.heap.used_bytes().saturating_add(bytes);
         // While Rust code runs, only a full region makes an allocation fail, which must not happen.
         // In the worst case, one more value makes a table double in size.
-        after <= limit && untouched / 2 >= after.saturating_add(SPARE_BYTES)
+        host.limits.has_room(&host.heap, bytes)
+            && host.heap.untouched_bytes() / 2 >= after.saturating_add(SPARE_BYTES)
+    }
+
+    /// The memory that the run has added to its heap.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        // SAFETY: only numbers are read.
+        let host = unsafe { &*self.host };
+        host.limits.added_bytes(&host.heap)
+    }
+
+    /// Replaces the limit on that memory, unless `bytes` is `None`.
+    pub(crate) fn allow_heap(&mut self, bytes: Option<usize>) {
+        // SAFETY: no Lua code runs, and nothing in the host is borrowed.
+        unsafe { (*self.host).limits.allow(bytes) };
     }
 
     /// Executes a command for the script.

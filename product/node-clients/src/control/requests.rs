@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::execute::reply_too_long;
+use flotilla_kv::execute::{read_reply_error, reply_too_long};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
@@ -105,7 +105,7 @@ impl OpenRequests {
                 sum.count = sum.count.saturating_add(found.count);
                 sum.lines.extend(found.lines);
                 if listing_bytes(sum) > facts.reply_max() {
-                    request.outcome = Err(reply_too_long(facts.reply_max()));
+                    request.outcome = Err(read_reply_error(facts.reply_max()));
                 }
             }
         }
@@ -166,7 +166,7 @@ fn deliver(facts: &Facts, connections: &mut Connections, number: u64, mut reques
     // The listings of one transaction share the limit of its reply.
     let outcomes = progress.outcomes.iter().map(|(_, it)| it).chain([&request.outcome]);
     if outcomes.flatten().map(listing_bytes).sum::<usize>() > facts.reply_max() {
-        request.outcome = Err(reply_too_long(facts.reply_max()));
+        request.outcome = Err(read_reply_error(facts.reply_max()));
     }
     progress.awaited = None;
     progress.outcomes.push((request.command, request.outcome));

@@ -7,7 +7,7 @@
 //! thread. So a [`MergeJob`] owns all its inputs, and a try changes none of them. A panic in a
 //! merge becomes that command's error.
 
-use flotilla_kv::execute::{charge, reply_too_long};
+use flotilla_kv::execute::{charge, read_reply_error};
 use flotilla_kv::indexes::{Batch, QueryResult, guarded};
 use flotilla_kv::rare::may_panic;
 use flotilla_node_base::event::ConnId;
@@ -92,7 +92,7 @@ impl MergeJob {
                 reply_bytes += reply.bytes.len();
             }
             if reply_bytes > self.reply_bytes_max {
-                return Err(reply_too_long(self.reply_bytes_max));
+                return Err(read_reply_error(self.reply_bytes_max));
             }
             Ok(gathered)
         };

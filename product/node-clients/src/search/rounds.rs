@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::execute::reply_too_long;
+use flotilla_kv::execute::read_reply_error;
 use flotilla_kv::indexes::NotReady;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::gate::Gate;
@@ -308,7 +308,7 @@ impl Rounds {
         let bytes_max = env.facts.reply_max();
         let bytes = self.part_bytes() + parts.len();
         if bytes > bytes_max {
-            return Err(reply_too_long(bytes_max));
+            return Err(read_reply_error(bytes_max));
         }
         self.has_dropped_parts |= !env.has_room && is_long_or_postponed(bytes);
         if self.has_dropped_parts {

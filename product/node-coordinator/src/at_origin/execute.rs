@@ -10,7 +10,7 @@ use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::publications::is_publish;
 use flotilla_kv::scripts::{
-    ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, all_pattern_keys, run_script_with,
+    ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, Stop, all_pattern_keys, run_script_with,
 };
 use flotilla_kv::{Args, Keyspace, Publication, Recorded, Scope, ShardState, Slot, SlotSet};
 use flotilla_lua::Interrupt;
@@ -34,6 +34,8 @@ pub(super) struct Environment {
     pub(super) level: u8,
     /// The limit of scripts that can be killed.
     pub(super) instructions_max: u64,
+    /// The memory that the commands may take, with the values that they fetch.
+    pub(super) memory_bytes: u64,
     /// Whether any client wants keyspace events.
     pub(super) records_events: bool,
 }
@@ -108,6 +110,7 @@ impl<'a, 'b> Executor<'a, 'b> {
         let mut state = ShardState::new(environment.hash_seed);
         state.set_random_seed(environment.seed);
         state.set_level(environment.level);
+        state.limit_memory(environment.memory_bytes);
         state.advance_script_clock(environment.after_micros);
         let recorded = if environment.records_events { Recorded::All } else { Recorded::Messages };
         state.keyspace.record(recorded);
@@ -133,6 +136,10 @@ impl<'a, 'b> Executor<'a, 'b> {
             // The meta shard executes its own commands in the write-back.
             if !is_of_meta(request) {
                 replies.push((index, self.run(request)));
+            }
+            if self.state.has_exceeded_memory() {
+                self.missing.stop = Some(Stop::for_memory());
+                break;
             }
         }
         replies

@@ -307,6 +307,7 @@ impl Coordinator {
             after_micros: self.reserve_times(facts.me, now_ms, count),
             level: facts.level,
             instructions_max: facts.options.max_script_instructions,
+            memory_bytes: facts.budget.read_memory() as u64,
             records_events: computation.records_events,
         };
         self.offload(env, computation, environment);

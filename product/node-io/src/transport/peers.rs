@@ -38,8 +38,8 @@ use flotilla_shard::{Layout, NodeId, ShardId};
 
 use crate::transit::Transit;
 use crate::transport::codec::{
-    Announcement, Capacities, Control, FrameNumber, FrameWriter, Hello, MapUpdate, PacketKind,
-    RaftEncoder, begin_raft, length_of,
+    Announcement, Capacities, Control, FrameNumber, FrameWriter, Hello, MapUpdate, MemoryReport,
+    PacketKind, RaftEncoder, begin_raft, length_of,
 };
 
 /// The first pause before a peer is dialled again, microseconds; doubles up to the longest.
@@ -212,6 +212,10 @@ pub struct Peer {
     pub stop_ticket: Option<u64>,
     /// The peer's last reported free capacity.
     pub capacities: Capacities,
+    /// The peer's last report of its spare memory on this link.
+    pub memory_report: Option<MemoryReport>,
+    /// This node's last such report on this link.
+    pub memory_report_sent: Option<MemoryReport>,
     /// The peer's last reported file system id; 0 if unknown.
     pub place: u64,
     /// The peer's last map update on this link, without the map itself.
@@ -249,6 +253,8 @@ impl Peer {
             is_fit: false,
             stop_ticket: None,
             capacities: Capacities::default(),
+            memory_report: None,
+            memory_report_sent: None,
             place: 0,
             map_update: MapUpdate::default(),
             meter: LinkMeter::default(),
@@ -270,6 +276,8 @@ impl Peer {
         self.announcement_sent = 0;
         self.announcement_received = 0;
         self.is_fit = false;
+        self.memory_report = None;
+        self.memory_report_sent = None;
         self.stop_ticket = None;
         self.durable_sent = 0;
         self.vitals = None;

@@ -3,13 +3,14 @@
 //! At the memory limit, clients' writes are refused. But the writes under way must still be applied
 //! and indexed. So the hard stop lies a little above the limit, within the margin by which the
 //! resident size may exceed that limit. `indexing.rs` stops the indexes there, and `growth.rs`
-//! divides the room below the stop among the batches of writes.
+//! divides the room below the stop among the batches of writes. That room also limits each request
+//! (`grants.rs`).
 
-use flotilla_node_base::budget::Fraction;
+use flotilla_node_base::budget::{Budget, Fraction};
 use flotilla_node_base::event::MemoryUse;
 use flotilla_node_io::transport::codec::Capacity;
 
-use crate::growth::Growth;
+use crate::growth::{COPIES_MAX, Growth};
 
 /// The hard stop lies above the limit by one in so many parts, and by at least so many bytes.
 const HARD_STOP_PARTS: u64 = 24;
@@ -45,6 +46,15 @@ impl Growth {
         let measured_data = self.data_bytes - self.reserved_bytes;
         let other_bytes = memory.used_bytes.saturating_sub(measured_data);
         hard_stop(memory, other_bytes).saturating_sub(data_bytes)
+    }
+
+    /// The memory that this node's requests may take, beside this much data and the buffers beyond
+    /// their budget; `None` before the first measurement.
+    pub(crate) fn spare_bytes(&self, budget: &Budget, data_bytes: u64) -> Option<u64> {
+        // The other nodes of the process apply the same requests.
+        let copies = u64::from(self.memory?.other_nodes + 1).min(COPIES_MAX as u64);
+        let room_bytes = self.room_below_hard_stop(data_bytes + self.reserved_bytes) / copies;
+        Some(room_bytes.saturating_sub(budget.excess_bytes()))
     }
 }
 

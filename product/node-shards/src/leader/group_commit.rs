@@ -94,6 +94,8 @@ impl Replica {
         now: Now,
     ) -> Option<Proposal> {
         let clock = clock.of_shard(facts, self, now);
+        let State::Serving(machine) = &self.state else { return None };
+        let grant = self.lead.as_mut()?.grants.next(facts, io, self.shard, machine, now.time);
         let needs_clock_entry = self.clock_entry_is_due(clock.map(|clock| clock.clock_ms), now);
         let room = growth.room_of_batches(self.shard);
         let lead = self.lead.as_mut()?;
@@ -103,7 +105,7 @@ impl Replica {
             return None;
         }
         assert!(lead.open, "a leader proposes only once its term's first entry is applied");
-        let (id, payload) = lead.entry(clock, machine, facts.level, room);
+        let (id, payload) = lead.entry(clock, machine, facts.level, room, grant);
         let before = self.raft.last_index();
         // With read leases, this call also warns the holders of an entry that may wake a client.
         let early = if self.saves_round_trips() || self.raft.configuration().lease > 0 {
@@ -145,6 +147,7 @@ impl Replica {
         let due = quiet
             && expired
             && !lead.trials.blocks_proposals()
+            && !lead.grants.hold_proposals()
             && !lead.reads.barriers.hold_writes()
             && lead.shortage == Shortage::None
             && now.time.since(lead.clock_entry_at) >= interval_micros;

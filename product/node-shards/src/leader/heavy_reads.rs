@@ -5,7 +5,7 @@
 //! Invariant: a job has at least one read.
 
 use flotilla_kv::execute::{
-    MAX_REPLY_BYTES, WORK_PER_BYTE, charge, reply_too_long, with_reply_limit,
+    MAX_REPLY_BYTES, READ_REPLY_COPIES, WORK_PER_BYTE, charge, read_reply_error, with_read_limit,
 };
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{Machine, ReadOutcome};
@@ -25,6 +25,8 @@ pub(crate) struct HeavyReads {
     pub(super) now_ms: u64,
     /// The most bytes of all replies.
     pub(crate) bytes_max: usize,
+    /// The memory that the reads may take, with the copies of their replies.
+    pub(crate) memory_bytes: usize,
     /// The work above which a search scans its vectors in further jobs, while its shard goes on
     /// (`searches.rs`).
     pub(crate) scan_work_max: u64,
@@ -42,6 +44,7 @@ impl HeavyReads {
             reads,
             now_ms,
             bytes_max: MAX_REPLY_BYTES,
+            memory_bytes: MAX_REPLY_BYTES * READ_REPLY_COPIES,
             scan_work_max: u64::MAX,
             cut: None,
             results: Vec::new(),
@@ -93,12 +96,13 @@ impl HeavyReads {
             let mut reply = Vec::new();
             let mut work = 0;
             let outcome = if bytes > self.bytes_max {
-                reply = reply_too_long(self.bytes_max);
+                reply = read_reply_error(self.bytes_max);
                 ReadOutcome::Done
             } else {
                 let read =
                     || machine.read(args.as_args(), *slot, *generation, self.now_ms, &mut reply);
-                count_work(&mut work, || with_reply_limit(self.bytes_max, read))
+                let left_bytes = self.memory_bytes.saturating_sub(bytes * READ_REPLY_COPIES);
+                count_work(&mut work, || with_read_limit(left_bytes, read))
             };
             charge((reply.len() + work) as u64 * WORK_PER_BYTE);
             bytes += reply.len();

@@ -33,8 +33,9 @@ pub mod wakeups;
 
 use std::ops::Deref;
 
+use crate::grants::Grants;
 use flotilla_kv::command::table_version;
-use flotilla_kv::entry::{Chunk, EntryWriter, LONE_BATCH_AT, Origin, Room};
+use flotilla_kv::entry::{Chunk, EntryWriter, Grant, Origin, Room};
 use flotilla_kv::machine::Machine;
 use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_raft::{Index, Payload, ReplicaId, RequestId, Term, Time};
@@ -83,7 +84,10 @@ struct Staged {
 enum StagedBytes {
     Own(Vec<u8>),
     /// The end of an entry that was built in the batch's buffer.
-    InEntry(Payload),
+    InEntry {
+        entry: Payload,
+        at: usize,
+    },
 }
 
 impl Deref for StagedBytes {
@@ -93,7 +97,7 @@ impl Deref for StagedBytes {
     fn deref(&self) -> &[u8] {
         match self {
             Self::Own(bytes) => bytes,
-            Self::InEntry(entry) => &entry.bytes()[LONE_BATCH_AT..],
+            Self::InEntry { entry, at } => &entry.bytes()[*at..],
         }
     }
 }
@@ -119,6 +123,7 @@ pub struct LeaderState {
     pub(crate) awaits_snapshot: bool,
     /// Whether writes wait until an archiver has more of the shard's effects.
     pub(crate) awaits_archiver: bool,
+    pub(crate) grants: Grants,
     /// Admits the batches of each epoch in order.
     gate: EpochGate,
     /// The Raft core rejected the last proposal as busy; staged batches wait until it has capacity.
@@ -177,6 +182,7 @@ impl LeaderState {
             is_delayed: false,
             awaits_snapshot: false,
             awaits_archiver: false,
+            grants: Grants::default(),
             blocked: false,
             gate: EpochGate::default(),
             staged: Vec::new(),
@@ -287,13 +293,14 @@ impl LeaderState {
 
     /// Whether staged batches must wait: for the Raft core, a lagging replica, a snapshot, an
     /// archiver, the verdict on a long script, an eviction, a push that may wake a client, that
-    /// client's pop, or a cut.
+    /// client's pop, a grant of memory, or a cut.
     fn is_held(&self) -> bool {
         self.blocked
             || self.is_delayed
             || self.awaits_snapshot
             || self.awaits_archiver
             || self.trials.blocks_proposals()
+            || self.grants.hold_proposals()
             || self.eviction.holds_writes
             || self.pushes.holds_writes()
             || self.wakeups.reservations.holds_writes()
@@ -319,6 +326,7 @@ impl LeaderState {
         machine: &Machine,
         level: u8,
         room: Option<Room>,
+        grant: Option<Grant>,
     ) -> (RequestId, Payload) {
         if !self.wakeups.reservations.is_empty() {
             self.stage_attempts_first();
@@ -359,6 +367,9 @@ impl LeaderState {
         if let Some(room) = room {
             entry.set_room(room);
         }
+        if let Some(grant) = grant {
+            entry.set_grant(grant);
+        }
         for staged in &self.staged[..count] {
             let batch = Chunk::validated(&staged.bytes);
             self.hot_keys.count_writes(batch, timestamp);
@@ -388,8 +399,9 @@ impl LeaderState {
     fn wrap_first(&mut self, entry: EntryWriter) -> Payload {
         let first = &mut self.staged[0].bytes;
         let StagedBytes::Own(batch) = first else { return self.copy_first(entry, 1) };
+        let batch_bytes = batch.len();
         let payload = Payload::new(entry.finish_around(std::mem::take(batch)));
-        *first = StagedBytes::InEntry(payload.clone());
+        *first = StagedBytes::InEntry { entry: payload.clone(), at: payload.len() - batch_bytes };
         payload
     }
 
@@ -398,6 +410,7 @@ impl LeaderState {
     pub(crate) fn on_proposed(&mut self, id: RequestId, index: Index, now: Time) {
         let Some((_, count)) = self.in_entry.take_if(|(own, _)| *own == id) else { return };
         self.pushes.on_proposed(index);
+        self.grants.on_proposed(index);
         let proposed = self.staged.drain(..count);
         self.in_flight.add(index, proposed.map(|staged| staged.commands).sum(), now);
     }
@@ -434,6 +447,7 @@ impl LeaderState {
         waits
             && !self.blocked
             && !self.trials.blocks_proposals()
+            && !self.grants.hold_proposals()
             && !self.reads.barriers.hold_writes()
     }
 

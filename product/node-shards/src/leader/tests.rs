@@ -86,7 +86,7 @@ fn a_refusal_does_not_deny_a_pop_that_has_overtaken_the_refused_batch() {
         let batch = EncodedBatch { first_seq, commands, bytes, ..batch(first_seq == 1) };
         lead.stage_batch(SHARD, ORIGIN, batch, &mut replies);
     }
-    let (id, entry) = lead.entry(None, &machine, 0, None);
+    let (id, entry) = lead.entry(None, &machine, 0, None, None);
     let entry = flotilla_kv::entry::EntryView::parse(entry.bytes()).expect("a valid entry");
     let logged: Vec<u64> = entry.chunks().flat_map(|it| it.commands()).map(|it| it.seq).collect();
     assert_eq!(logged, [1, 3]);
@@ -102,26 +102,26 @@ fn a_batch_waits_for_a_busy_core_and_is_not_sent_again() {
     let mut lead = LeaderState::new(Term(1), usize::MAX);
     let mut replies = Replies::default();
     lead.stage_batch(SHARD, ORIGIN, batch(true), &mut replies);
-    let (_, entry) = lead.entry(None, &machine, 0, None);
+    let (_, entry) = lead.entry(None, &machine, 0, None, None);
     lead.on_busy();
     assert!(replies.items.is_empty(), "its origin would send everything again");
     assert!(!lead.has_staged(), "the core is still busy");
     lead.unblock();
     assert!(lead.has_staged());
-    assert_eq!(lead.entry(None, &machine, 0, None).1, entry);
+    assert_eq!(lead.entry(None, &machine, 0, None, None).1, entry);
 }
 
 #[test]
 fn long_batch_becomes_an_entry_in_its_own_buffer_and_survives_a_refusal() {
     let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
     let mut long = batch(true);
-    long.bytes.reserve(LONE_BATCH_AT);
+    long.bytes.reserve(flotilla_kv::entry::LONE_BATCH_AT);
     let block = long.bytes.as_ptr();
     let mut lead = LeaderState::new(Term(1), long.bytes.len());
     lead.stage_batch(SHARD, ORIGIN, long, &mut Replies::default());
-    let (_, refused) = lead.entry(None, &machine, 0, None);
+    let (_, refused) = lead.entry(None, &machine, 0, None, None);
     assert_eq!(refused.bytes().as_ptr(), block);
-    assert_eq!(lead.entry(None, &machine, 0, None).1, refused);
+    assert_eq!(lead.entry(None, &machine, 0, None, None).1, refused);
 }
 
 /// Meta's leader proposes cluster maps between the entries of its clients.
@@ -130,13 +130,13 @@ fn another_proposal_removes_no_batch() {
     let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
     let mut lead = LeaderState::new(Term(1), usize::MAX);
     lead.stage_batch(SHARD, ORIGIN, batch(true), &mut Replies::default());
-    let (id, _) = lead.entry(None, &machine, 0, None);
+    let (id, _) = lead.entry(None, &machine, 0, None, None);
     lead.on_proposed(id, Index(1), Time(0));
     let map = lead.next_id();
     lead.on_proposed(map, Index(2), Time(0));
 
     lead.stage_batch(SHARD, ORIGIN, batch(false), &mut Replies::default());
-    let _refused_as_busy = lead.entry(None, &machine, 0, None);
+    let _refused_as_busy = lead.entry(None, &machine, 0, None, None);
     let map = lead.next_id();
     lead.on_proposed(map, Index(3), Time(0));
     assert_eq!(lead.staged.iter().map(|it| it.commands).sum::<usize>(), 1);
@@ -229,7 +229,7 @@ fn reads_wait_for_no_writes_but_their_own() {
     assert_eq!(served(&mut replies), [1]);
     assert!(!lead.has_reads_to_confirm(), "its write is not in the log");
     write(&mut lead, false);
-    let (id, _) = lead.entry(None, &machine, 0, None);
+    let (id, _) = lead.entry(None, &machine, 0, None, None);
     lead.on_proposed(id, Index(8), Time(0));
     assert!(lead.has_staged() && lead.has_reads_to_confirm(), "the other write came later");
     let round = lead.begin_round(Index(8));

@@ -32,6 +32,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::grants::trial_bytes;
 use flotilla_kv::Machine;
 use flotilla_kv::machine::{LongScript, TrialVerdict};
 use flotilla_lua::Interrupt;
@@ -103,6 +104,7 @@ pub(crate) struct TrialRun {
     /// The cluster's feature level.
     level: u8,
     instructions_max: u64,
+    memory_bytes: Option<u64>,
     pub(crate) interrupt: Interrupt,
 }
 
@@ -231,6 +233,7 @@ impl CurrentScript {
             place: self.script.place,
             level: facts.level,
             instructions_max: facts.options.max_script_instructions,
+            memory_bytes: trial_bytes(facts, io, shard),
             interrupt: self.switch.interrupt.clone(),
         });
         let command = kill_command(self.switch.is_function);
@@ -275,8 +278,8 @@ impl Drop for KillSwitch {
 impl TrialRun {
     /// Tries the script. A panic becomes an error (P13), which halts the replica.
     pub(crate) fn execute(&self, machine: &mut Machine) -> Result<TrialVerdict, String> {
-        let Self { place, level, instructions_max, interrupt } = self.clone();
-        let trial = || machine.try_script(place, level, instructions_max, interrupt);
+        let Self { place, level, instructions_max, memory_bytes, interrupt } = self.clone();
+        let trial = || machine.try_script(place, level, instructions_max, memory_bytes, interrupt);
         catch_unwind(AssertUnwindSafe(trial)).map_err(|panic| panic_text(panic.as_ref()))
     }
 }

@@ -187,6 +187,7 @@ impl Replica {
                 && lead.open
             {
                 lead.trials.on_applied(machine);
+                lead.grants.on_applied(machine);
             }
             self.expired += applied.expired;
             self.evicted += applied.evicted;

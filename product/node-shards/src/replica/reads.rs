@@ -61,6 +61,7 @@ impl Replica {
         if let Some(heavy) = lead.reads.heavy_reads_mut() {
             let origin = heavy.origin();
             heavy.bytes_max = facts.reply_max();
+            heavy.memory_bytes = facts.budget.read_memory();
             heavy.scan_work_max = inline_search_work(facts);
             // A job must not build a long reply for which its origin has no room.
             let is_full = if origin == facts.me {

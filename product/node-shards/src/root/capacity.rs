@@ -8,7 +8,9 @@
 //! This file only passes calls on. `growth.rs` has the rules of the limits, `cache.rs` those of
 //! eviction, `indexing.rs` those of the indexes, and `buffers.rs` those of the buffers.
 
+use crate::grants;
 use flotilla_kv::cache_settings::CacheSettings;
+use flotilla_kv::rare::Limit;
 use flotilla_node_base::budget::{Buffer, Buffers};
 use flotilla_node_base::event::{DiskSpace, MemoryUse, Now};
 use flotilla_node_base::facts::Facts;
@@ -37,6 +39,7 @@ impl Shards {
             self.cache.measure(&self.replicas, memory, self.growth.data_bytes(), now.time);
         self.growth.on_memory_use(memory, eviction_suffices);
         self.indexing.limit(&mut self.replicas, &self.growth);
+        self.report_memory(facts, io);
         self.growth.after_measurement(io, &self.replicas);
         self.update_growth_limits(facts, io, now);
     }
@@ -58,6 +61,36 @@ impl Shards {
         let data_bytes = self.growth.present_data_bytes(&self.replicas);
         self.on_data_growth(facts, io, data_bytes);
         self.growth.plan_batch_room(&self.replicas, data_bytes);
+        if let Some(report) = &mut io.memory_report
+            && let Some(spare_bytes) = self.growth.spare_bytes(&facts.budget, data_bytes)
+        {
+            report.spare_bytes = spare_bytes;
+        }
+    }
+
+    /// Passes this node's token on while requests wait for memory, at the end of each turn.
+    #[inline]
+    pub(super) fn follow_memory_waits(&mut self, facts: &Facts, io: &mut Io) {
+        let is_settled = match io.memory_report {
+            Some(report) => report.token.is_none(),
+            // A simulated node may measure nothing, and still make grants.
+            None => Limit::Budget.of(true, false),
+        };
+        if !is_settled || self.replicas.summary().has(Flags::AWAITS_MEMORY) {
+            self.report_memory(facts, io);
+        }
+    }
+
+    /// Tells the leaders of this node's spare memory, and of the shard that may take it.
+    #[inline(never)]
+    fn report_memory(&self, facts: &Facts, io: &mut Io) {
+        let data_bytes = self.growth.present_data_bytes(&self.replicas);
+        grants::report(
+            facts,
+            io,
+            &self.replicas,
+            self.growth.spare_bytes(&facts.budget, data_bytes),
+        );
     }
 
     /// Refuses writes at once if the data has reached its limit since the last measurement.

@@ -175,6 +175,7 @@ impl Shards {
     pub fn flush_peers(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         // The announcement below must know whether this node can search.
         self.watch_recoveries(facts, io, now);
+        self.follow_memory_waits(facts, io);
         let lead = |replica: &Replica| Some((replica.shard, replica.lead.as_ref()?.term));
         let leads = || self.replicas.values().filter_map(lead);
         let capacities = self.growth.own();

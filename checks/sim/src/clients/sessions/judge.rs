@@ -4,6 +4,7 @@
 //! needs a cause in the run, and each command that ran needs the absence of such causes.
 
 use flotilla_kv::command::Flag;
+use flotilla_kv::execute::NEEDS_MEMORY;
 use flotilla_resp::Value;
 use flotilla_shard::FEATURE_LEVEL;
 
@@ -302,6 +303,8 @@ impl<'a> Judge<'a> {
             "CROSSSLOT" if self.is_on_cluster_port => self.has_several_slots(),
             // The searcher creates and drops the indexes at its own moments, and so does a flush.
             _ if has("no such index") => steps.iter().any(Step::is_search),
+            // Such a script builds a huge string, and so must fail whatever the free memory.
+            _ if has(NEEDS_MEMORY) && items.iter().any(Item::reaches_limit) => return Ok(false),
             "OOM" => {
                 self.marks.push(Mark::NoMemory);
                 cluster.has_cause(self.machine, Cause::FullMemory, *sent)

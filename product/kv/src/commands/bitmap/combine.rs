@@ -13,7 +13,9 @@ use flotilla_resp::encode;
 
 use crate::args::Args;
 use crate::execute::options::Keyword;
-use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, check_work, record_work};
+use crate::execute::{
+    BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, check_work, record_work, reserve,
+};
 use crate::level::Gate;
 use crate::limits::SOURCE_BYTES_MAX;
 use crate::values::string::{needs_pieces, piece_bytes};
@@ -169,6 +171,7 @@ pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     } else {
         record_work(total / BYTES_PER_ELEMENT);
     }
+    reserve(longest)?;
     let (first, others) = sources.split_first_mut().expect("the arity guarantees one source");
     others.sort_by_key(|other| Reverse(other.len()));
 

@@ -11,7 +11,9 @@
 
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
-use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, keyed_slot, record_work};
+use crate::execute::{
+    BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, keyed_slot, record_work, reserve,
+};
 use crate::keyspace::{DATABASES, Entry, KeyCopy, TableId};
 use crate::values::Value;
 use flotilla_resp::encode;
@@ -29,6 +31,7 @@ pub(crate) fn rename(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let new_key = call.arg(2);
     let source = call.source(key).ok_or(NO_SUCH_KEY)?;
     if key != new_key {
+        reserve(source.value.text_bytes())?;
         let copy = KeyCopy::new(new_key, source);
         // The destination must not fail after the removal, or the value would be lost.
         call.check_writable(new_key)?;
@@ -47,6 +50,7 @@ pub(crate) fn renamenx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
     // If both names are equal, the new one is taken.
     let is_free = call.entry(new_key).is_none();
     if is_free {
+        reserve(source.value.text_bytes())?;
         let copy = KeyCopy::new(new_key, source);
         call.check_writable(new_key)?;
         call.remove(key);
@@ -75,7 +79,11 @@ pub(crate) fn copy(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     }
     let is_free = may_replace || call.entry_of(new_key, target).is_none();
     let copy = match call.source(key) {
-        Some(source) if is_free => Some(KeyCopy::new(new_key, source)),
+        Some(source) if is_free => {
+            // A shared tree counts in full, since any later write may copy a part of it.
+            reserve(source.value.bytes() as usize)?;
+            Some(KeyCopy::new(new_key, source))
+        }
         _ => None,
     };
     encode::integer(out, i64::from(copy.is_some()));
@@ -94,7 +102,10 @@ pub(crate) fn move_key(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
     }
     let is_free = call.entry_of(key, target).is_none();
     let copy = match call.source(key) {
-        Some(source) if is_free => Some(KeyCopy::new(key, source)),
+        Some(source) if is_free => {
+            reserve(source.value.text_bytes())?;
+            Some(KeyCopy::new(key, source))
+        }
         _ => None,
     };
     encode::integer(out, i64::from(copy.is_some()));

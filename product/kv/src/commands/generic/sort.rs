@@ -17,7 +17,9 @@ use crate::args::Args;
 use crate::command::entry_of;
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, reply_max, work_max};
+use crate::execute::{
+    Failure, Lookup, ReadCall, WriteCall, check_work, reply_max, reserve, work_max,
+};
 use crate::keyspace::{Entry, Keyspace};
 use crate::level::{Gate, is_gate_open};
 use crate::limits::{PATTERN_KEYS_BYTES_MAX, SMALL_WORK_MAX};
@@ -37,6 +39,9 @@ const FOREIGN_KEY: Failure = Failure::Text(
 /// The memory of a listed key beside its name: its place in the list, and its allocation.
 const KEY_OVERHEAD_BYTES: usize = 64;
 
+/// The memory of an element beside its text: its allocation, and its places in three lists.
+const ELEMENT_OVERHEAD_BYTES: usize = 16 + 2 * size_of::<Vec<u8>>() + size_of::<SortItem>();
+
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]
 /// [STORE destination]`
 pub(crate) fn sort(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -49,6 +54,8 @@ pub(crate) fn sort(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let mut bytes = 0;
     source.each(&sorted, &order, |text| {
         let text = text.unwrap_or_default();
+        // The text exists here and in the new list.
+        reserve(text.len() + KEY_OVERHEAD_BYTES)?;
         stored.push(text.to_vec());
         // Without `GET`, the result is no larger than the source, and needs no limit.
         count_copy(&mut bytes, if order.get.is_empty() { &[] } else { text })
@@ -191,17 +198,21 @@ impl<'a> Source<'a> {
     /// All elements of a list, a set or a sorted set, in its order.
     fn elements(self, value: Value<'_>) -> Result<Vec<Vec<u8>>, Failure> {
         let hasher = self.keyspace.hasher();
+        let admit = |len: usize| {
+            check_work(len)?;
+            reserve(value.bytes() as usize + len * ELEMENT_OVERHEAD_BYTES)
+        };
         if let Some(list) = list::rows_of(value) {
-            check_work(list.len())?;
+            admit(list.len())?;
             return Ok(collect_reserving(list.len(), list.entries(0).map(|(_, [it])| it.to_vec())));
         }
         if let Some(set) = Set::of(hasher, value) {
-            check_work(set.len())?;
+            admit(set.len())?;
             let members = set.rows().entries(0).map(|(_, [member])| member.to_vec());
             return Ok(collect_reserving(set.len(), members));
         }
         let set = SortedSet::of(hasher, value).ok_or(Failure::WrongType)?;
-        check_work(set.len())?;
+        admit(set.len())?;
         Ok(collect_reserving(set.len(), set.entries(0).map(|(_, member)| member.to_vec())))
     }
 
@@ -296,6 +307,7 @@ fn collect_reserving(len: usize, texts: impl Iterator<Item = Vec<u8>>) -> Vec<Ve
 /// Adds a copied value to `bytes`, and fails above the limit: many elements may name one value.
 fn count_copy(bytes: &mut usize, value: &[u8]) -> Result<(), Failure> {
     *bytes += value.len();
+    reserve(value.len())?;
     if *bytes > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
 }
 
@@ -340,16 +352,17 @@ pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Op
     let entry = keyspace.find(keyspace.table(slot_of(key), args.database()), key, now_ms);
     // A missing key, or one of another type, names no keys.
     let elements = match entry.map(|entry| source.elements(entry.value)) {
-        Some(Err(Failure::TooMuchWork)) => return None,
+        Some(Err(Failure::TooMuchWork | Failure::NeedsMemory)) => return None,
         elements => elements.and_then(Result::ok).unwrap_or_default(),
     };
     let mut patterns: Vec<&[u8]> = order.by.into_iter().chain(order.get).collect();
     patterns.retain(|pattern| key_of(pattern, b"").is_some());
-    if is_gate_open(Gate::BoundedPatternKeys)
-        && listed_bytes(&elements, &patterns) > PATTERN_KEYS_BYTES_MAX
-    {
+    let bytes = listed_bytes(&elements, &patterns);
+    if is_gate_open(Gate::BoundedPatternKeys) && bytes > PATTERN_KEYS_BYTES_MAX {
         return None;
     }
+    // The caller may keep another copy of each key.
+    reserve(bytes.saturating_mul(2)).ok()?;
     let named = elements
         .iter()
         .flat_map(|element| patterns.iter().filter_map(move |pattern| key_of(pattern, element)));

@@ -19,7 +19,8 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::pages::PageSize;
 use crate::execute::{
-    Failure, ReadCall, WriteCall, check_lowered_limit, check_work, record_work, reply_max,
+    Failure, ReadCall, UNDONE_KEY_BYTES, WriteCall, check_lowered_limit, check_work, record_work,
+    reply_max, reserve,
 };
 use crate::feed::is_flush_by_key;
 use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
@@ -84,6 +85,7 @@ fn remove_each(call: &mut WriteCall<'_>, database: u8) -> Result<(), Failure> {
     let (count, _) = call.state.keyspace.database_len(database);
     check_lowered_limit(count as usize)?;
     crate::execute::record_work(count as usize);
+    reserve(count as usize * UNDONE_KEY_BYTES)?;
     if count > 0 {
         call.state.keyspace.remove_each(database);
     }

@@ -12,8 +12,9 @@
 use super::grid::{Point, Shape};
 use super::{metres, point, write_distance, write_point};
 use crate::args::{Args, ArgsIter};
+use crate::commands::sorted_set::reserve_members;
 use crate::execute::number::integer;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_geo_work, reply_max};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_geo_work, memory, reply_max};
 use crate::parse::double::parse_double;
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
@@ -251,7 +252,7 @@ impl<'a> SearchArgs<'a> {
                 check_geo_work(examined)?;
                 let point = Point::of_score(score);
                 if let Some(distance) = shape.distance_inside(self.metres, centre, point) {
-                    hits.push(Hit { member, score, point, distance });
+                    memory::push(&mut hits, Hit { member, score, point, distance })?;
                 }
                 if hits.len() >= enough {
                     return Ok(self.ordered(hits));
@@ -365,6 +366,7 @@ fn store(call: &mut WriteCall<'_>, command: Command, out: &mut Vec<u8>) -> Resul
             hit.score = hit.distance;
         }
     }
+    reserve_members(hits.iter().map(|hit| hit.member))?;
     let hasher = call.state.keyspace.hasher();
     let hashed = hits.iter().map(|hit| (hasher.hash(hit.member), hit.score, hit.member));
     let made = SortedSetEdit::from_members(hasher, &mut hashed.collect::<Vec<_>>());

@@ -32,7 +32,7 @@ use flotilla_json::{Error, Json, Kind, Node, PATH_BYTES_MAX, Path, is_legacy};
 use flotilla_resp::encode;
 
 use crate::args::Args;
-use crate::execute::{Failure, reply_max};
+use crate::execute::{Failure, json_bytes_max, reply_max};
 use crate::level::Gate;
 
 const NO_KEY: Failure =
@@ -113,7 +113,11 @@ impl<'a> PathArgument<'a> {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::Rejected(format!("ERR {error}").into_bytes())
+        match error {
+            // Only the memory lowers that limit (`work.rs`).
+            Error::TooLong(bytes_max) if bytes_max < json_bytes_max() => Self::NeedsMemory,
+            error => Self::Rejected(format!("ERR {error}").into_bytes()),
+        }
     }
 }
 

@@ -212,7 +212,7 @@ fn write_for_many_matches_counts_as_long_in_request_queues() {
         ("JSON.MSET a:1 $ [1,2] a:2 $.a 1", false),
         ("JSON.MSET a:1 $ [1,2] a:2 $..a 1", true),
     ] {
-        assert_eq!(padding(command(line).as_args()) > 0, is_long, "{line}");
+        assert_eq!(padding(command(line).as_args(), false) > 0, is_long, "{line}");
     }
 }
 

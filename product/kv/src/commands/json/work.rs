@@ -17,8 +17,11 @@ use flotilla_json::{BYTES_MAX, Budget, Document, Edit, Edited, Error, Node, Stor
 use super::{PathArgument, may_match_many};
 use crate::args::Args;
 use crate::commands::string::range::copy_padding;
-use crate::execute::{Failure, json_bytes_max, record_work, work_max};
+use crate::execute::{Failure, json_bytes_max, memory, record_work, reserve, work_max};
 use crate::values::json::ELEMENT_BYTES;
+
+/// New text exists in the edit, in the copied parts of the document, and in their pieces.
+const TEXT_COPIES: usize = 3;
 
 /// The work of one command so far, over all its keys and paths.
 #[derive(Default)]
@@ -77,11 +80,14 @@ impl Work {
             // leader has learned of that level, and the document must stay editable.
             Stored::Pieces(_) => BYTES_MAX,
         };
-        let mut edit = Edit::new(document, bytes_max);
+        let affordable_bytes = document.text_len() + memory::bytes_left() / TEXT_COPIES;
+        let mut edit = Edit::new(document, bytes_max.min(affordable_bytes));
         let result = change(&mut edit, self);
         // A failed edit counts too, or a script could repeat the edit for hours.
         self.add(edit.copied_bytes())?;
-        Ok((result?, edit.finish()?))
+        let result = result?;
+        reserve((TEXT_COPIES - 1) * edit.copied_bytes())?;
+        Ok((result, edit.finish()?))
     }
 
     /// Runs a step on texts of `len` bytes, and stops the step at the command's limit.

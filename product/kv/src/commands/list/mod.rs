@@ -19,8 +19,8 @@ use crate::args::Args;
 use crate::execute::number::{at_least, integer, not_lowest};
 use crate::execute::options::Keyword;
 use crate::execute::{
-    Failure, Lookup, ReadCall, WriteCall, check_work, has_large_limit, null_array, record_work,
-    reply_max, work_max, write_all,
+    Failure, Lookup, ReadCall, WriteCall, check_work, has_large_limit, memory, null_array,
+    record_work, reply_max, work_max, write_all,
 };
 use crate::values::{Element, ListEdit, Rows, removal_work};
 use flotilla_resp::encode;
@@ -397,6 +397,8 @@ pub(crate) fn lpos(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         Some(0) => usize::MAX,
         Some(count) => count,
     };
+    // Each position takes at least four bytes of the reply, which would fail after so many.
+    let most = most.min(memory::reply_bytes_left() / 4 + 1);
     let mut skipped = rank.unsigned_abs() - 1;
     let mut positions = Vec::new();
     if let Some(list) = list {

@@ -16,7 +16,8 @@ use crate::args::Args;
 use crate::execute::number::{at_least, not_lowest};
 use crate::execute::pages::MemberPage;
 use crate::execute::{
-    Failure, Lookup, ReadCall, WriteCall, check_work, record_work, work_max, write_all,
+    Failure, Lookup, ReadCall, WriteCall, check_work, memory, record_work, reserve, work_max,
+    write_all,
 };
 use crate::values::set_algebra::{self, Member};
 use crate::values::{Set, SetEdit, removal_work};
@@ -94,7 +95,7 @@ pub(crate) fn spop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         call.remove(key);
         return Ok(());
     }
-    let positions = random.distinct_below(len, count);
+    let positions = random.reserve_distinct(len, count)?;
     let chosen = set.into_iter().flat_map(|set| set.rows().pick(&positions));
     // The reply may be too long, so it precedes the removal.
     write_all(chosen.map(|[member]| member), out)?;
@@ -174,6 +175,9 @@ enum Operation {
     Difference,
 }
 
+/// The memory of a member in a set, beside its text.
+const MEMBER_BYTES: usize = 16;
+
 /// `SINTER key [key ...]`
 pub(crate) fn sinter(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     reply_with_result(call, Operation::Intersection, out)
@@ -220,9 +224,17 @@ fn reply_with_result(
 /// size. The destination may also be an operand, so the result is complete before the key changes.
 fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
     let sets = Sets::of(call, operation, call.args.iter().skip(2))?;
-    let result = match sets.changed() {
-        Some(changed) => changed,
-        None => SetEdit::of_members(call.state.keyspace.hasher(), sets.members()?.into_iter()),
+    // A union has at most all operands, and any other result at most the first one.
+    let operands = if operation == Operation::Union { usize::MAX } else { 1 };
+    let values = call.args.iter().skip(2).take(operands).filter_map(|key| call.entry(key));
+    let bytes_max = values.map(|entry| entry.value.bytes() as usize).sum();
+    let result = if let Some(changed) = sets.changed(bytes_max)? {
+        changed
+    } else {
+        let members = sets.members()?;
+        let bytes = |(_, member): &Member<'_>| member.text(&mut [0; 20]).len() + MEMBER_BYTES;
+        reserve(members.iter().map(bytes).sum())?;
+        SetEdit::of_members(call.state.keyspace.hasher(), members.into_iter())
     };
     encode::integer(out, result.view().len() as i64);
     call.store(call.arg(1), result);
@@ -314,29 +326,36 @@ impl<'a> Sets<'a> {
     /// All members of the result.
     fn members(&self) -> Result<Vec<Member<'a>>, Failure> {
         if self.operation == Operation::Union {
-            record_work(self.sets.iter().map(|set| set.len()).sum());
+            let len: usize = self.sets.iter().map(|set| set.len()).sum();
+            record_work(len);
+            // The sort needs a copy of the list.
+            reserve(2 * len.min(work_max()) * size_of::<Member<'_>>())?;
             return set_algebra::union(&self.sets, work_max()).map_err(|_| Failure::TooMuchWork);
         }
         let mut members = Vec::new();
+        let mut pushed = Ok(());
         self.sift(|member| {
-            members.push(member);
-            true
+            pushed = memory::push(&mut members, member);
+            pushed.is_ok()
         })?;
-        Ok(members)
+        pushed.map(|()| members)
     }
 
     /// The result as a copy-on-write clone of the first set with a few changes. Returns `None` if
     /// building a new set is cheaper, and for an intersection of several sets.
-    fn changed(&self) -> Option<SetEdit> {
-        let (&first, others) = self.sets.split_first()?;
+    /// The clone reserves `bytes_max`, since any later write may copy a part of it.
+    fn changed(&self, bytes_max: usize) -> Result<Option<SetEdit>, Failure> {
+        let Some((&first, others)) = self.sets.split_first() else { return Ok(None) };
         let is_union = self.operation == Operation::Union;
         let is_derivable = is_union || self.operation == Operation::Difference || others.is_empty();
-        if is_derivable {
-            record_work(others.iter().map(|set| set.len()).sum());
-            set_algebra::changed(first, others.iter().copied(), is_union, work_max())
-        } else {
-            None
+        if !is_derivable {
+            return Ok(None);
         }
+        record_work(others.iter().map(|set| set.len()).sum());
+        if set_algebra::has_few_changes(first, others.iter().copied(), work_max()) {
+            reserve(bytes_max)?;
+        }
+        Ok(set_algebra::changed(first, others.iter().copied(), is_union, work_max()))
     }
 }
 

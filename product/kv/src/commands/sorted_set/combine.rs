@@ -13,11 +13,11 @@
 //! - The result is complete before the destination changes. So the destination may be a source, and
 //!   a command that exceeds the limit on work changes nothing.
 
-use super::Shape;
+use super::{Shape, reserve_members};
 use crate::args::{Args, ArgsIter};
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, work_max};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, memory, reserve, work_max};
 use crate::hashing::KeyHasher;
 use crate::keyspace::Entry;
 use crate::parse::double::parse_double;
@@ -333,6 +333,8 @@ fn union<'a>(
 ) -> Result<Vec<Scored<'a>>, Failure> {
     let len = sources.iter().map(|(source, _)| source.len()).sum();
     check_work(len)?;
+    // The sort needs a copy of the list.
+    reserve(2 * len * size_of::<Scored<'_>>())?;
     let mut all = Vec::with_capacity(len);
     for &(source, weight) in sources {
         source.visit(hasher, |it| {
@@ -361,6 +363,7 @@ fn intersection<'a>(
 ) -> Result<Vec<Scored<'a>>, Failure> {
     let Some((&(first, weight), others)) = sources.split_first() else { return Ok(Vec::new()) };
     let mut found = Vec::new();
+    let mut pushed = Ok(());
     let mut examined = 0;
     first.visit(hasher, |it| {
         let mut score = Some(number_or_zero(aggregate.weighted(it.score, weight)));
@@ -375,11 +378,13 @@ fn intersection<'a>(
             }
         }
         examined += 1;
-        found.extend(score.map(|score| Scored { score, ..it }));
-        found.len() < limit && examined <= work_max()
+        if let Some(score) = score {
+            pushed = memory::push(&mut found, Scored { score, ..it });
+        }
+        pushed.is_ok() && found.len() < limit && examined <= work_max()
     });
     check_work(examined)?;
-    Ok(found)
+    pushed.map(|()| found)
 }
 
 /// The members of the first source that no other source has.
@@ -389,6 +394,7 @@ fn difference<'a>(
 ) -> Result<Vec<Scored<'a>>, Failure> {
     let Some((&(first, _), others)) = sources.split_first() else { return Ok(Vec::new()) };
     let mut found = Vec::new();
+    let mut pushed = Ok(());
     let mut examined = 0;
     first.visit(hasher, |it| {
         examined += 1;
@@ -397,12 +403,12 @@ fn difference<'a>(
             other.score(it.member.text()).is_some()
         });
         if !is_elsewhere {
-            found.push(it);
+            pushed = memory::push(&mut found, it);
         }
-        examined <= work_max()
+        pushed.is_ok() && examined <= work_max()
     });
     check_work(examined)?;
-    Ok(found)
+    pushed.map(|()| found)
 }
 
 /// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE function] [WITHSCORES]`
@@ -453,6 +459,7 @@ pub(crate) fn zdiffstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
 /// Replaces the first key with the result of an operation, and replies with its size.
 fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut members = Combined::new(&*call, call.args, 2, operation)?.members;
+    reserve_members(members.iter().map(|it| it.member()))?;
     let set = SortedSetEdit::from_members(call.state.keyspace.hasher(), &mut members);
     encode::integer(out, set.view().len() as i64);
     call.store(call.arg(1), set);

@@ -23,7 +23,7 @@ use crate::args::{Args, ArgsIter};
 use crate::execute::number::{double, integer};
 use crate::execute::options::Keyword;
 use crate::execute::pages::MemberPage;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, null_array, reply_max};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, null_array, reply_max, reserve};
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
@@ -297,6 +297,14 @@ impl Shape {
         }
         Ok(())
     }
+}
+
+/// Reserves the memory for building a sorted set of these members.
+pub(super) fn reserve_members<'a>(members: impl Iterator<Item = &'a [u8]>) -> Result<(), Failure> {
+    /// The memory of a member beside its texts: in the set's two trees, and in the list that builds
+    /// them.
+    const MEMBER_BYTES: usize = 96;
+    reserve(members.map(|member| 2 * member.len() + MEMBER_BYTES).sum())
 }
 
 /// The end from which members are popped.

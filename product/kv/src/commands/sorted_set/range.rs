@@ -15,7 +15,7 @@
 
 use std::ops::Range;
 
-use super::Shape;
+use super::{Shape, reserve_members};
 use crate::args::Args;
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
@@ -378,6 +378,7 @@ pub(crate) fn zrangestore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
         Some(set) => {
             let positions = parsed.positions(set, call.level());
             check_work(positions.len())?;
+            reserve_members(set.entries(positions.start).take(positions.len()).map(|(_, it)| it))?;
             SortedSetEdit::part_of(set, positions)
         }
     };

@@ -15,7 +15,7 @@ use super::reading::List;
 use super::{count_of, no_group};
 use crate::execute::number::integer;
 use crate::execute::{
-    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work, null_array, work_max,
+    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work, memory, null_array, work_max,
 };
 use crate::parse::until_nul;
 use crate::values::StreamEdit;
@@ -226,7 +226,7 @@ fn summary(call: &ReadCall<'_>, group: &Group, out: &mut Vec<u8>) -> Result<(), 
     encode::bulk(out, first.to_string());
     encode::bulk(out, last.to_string());
     check_work(group.consumers_len())?;
-    let mut list = List::new(MAX_REPLY_BYTES);
+    let mut list = List::new(MAX_REPLY_BYTES.min(memory::reply_bytes_left()));
     let owners = group.consumers().map(|it| (it.name, group.owned_len(it.number)));
     let are_all_added = owners.filter(|(_, count)| *count > 0).all(|(name, count)| {
         list.push(|out| {
@@ -278,7 +278,7 @@ impl<'a> PendingRange<'a> {
     /// Replies with the pending entries that pass the filters. Fails at the limits on the work and
     /// on the reply, since a truncated list would look complete.
     fn list(self, group: &Group, now_ms: u64, out: &mut Vec<u8>) -> Result<(), Failure> {
-        let mut list = List::new(MAX_REPLY_BYTES);
+        let mut list = List::new(MAX_REPLY_BYTES.min(memory::reply_bytes_left()));
         let mut seen = 0;
         let mut is_too_long = false;
         // Returns whether the walk goes on.

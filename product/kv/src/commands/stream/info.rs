@@ -14,7 +14,7 @@ use super::reading::{List, write_entries, write_entry};
 use super::trimming::BLOCK;
 use super::{NO_SUCH_KEY, count_of};
 use crate::execute::number::integer;
-use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, ReadCall, check_work};
+use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, ReadCall, check_work, memory};
 use crate::parse::until_nul;
 use crate::values::stream::{Consumer, Entries, Group, Idempotence, ReadCounter, StreamId};
 use flotilla_resp::encode;
@@ -233,7 +233,7 @@ fn list<T>(
     out: &mut Vec<u8>,
     mut write: impl FnMut(T, &mut Vec<u8>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut list = List::new(MAX_REPLY_BYTES);
+    let mut list = List::new(MAX_REPLY_BYTES.min(memory::reply_bytes_left()));
     for item in items {
         let mut written = Ok(());
         let is_added = list.push(|out| written = write(item, out));

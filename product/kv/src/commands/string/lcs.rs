@@ -13,7 +13,9 @@
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::strings::check_read;
-use crate::execute::{Failure, Lookup, ReadCall, check_lowered_limit, record_work, reply_max};
+use crate::execute::{
+    Failure, Lookup, ReadCall, check_lowered_limit, record_work, reply_max, reserve,
+};
 use crate::limits::LCS_CELLS_MAX;
 use crate::values::StringView;
 use flotilla_resp::encode;
@@ -63,6 +65,10 @@ pub(crate) fn lcs(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure>
     check_read(one, one.len())?;
     check_read(other, other.len())?;
     record_work(work);
+    // The table has a row of bits for each byte of the first string, and up to two for each
+    // distinct one.
+    let rows = 2 * one.len().min(256) + if has_length { 1 } else { one.len() };
+    reserve(one.len() + other.len() + rows * other.len().div_ceil(64) * size_of::<u64>())?;
     let one = &*one.contiguous();
     let other = &*other.contiguous();
     // The length alone needs only the last row.

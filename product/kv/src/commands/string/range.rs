@@ -9,16 +9,16 @@
 //!
 //! A short command such as `SETRANGE key 100000000 x` can create much data. Its *padding* is an
 //! estimate of these bytes from the arguments alone. A node counts the padding in its request
-//! queue, and refuses a command whose padding exceeds its free memory. The column `padding` of the
-//! command table names the estimating function.
+//! queue, and below level 6 refuses a command whose padding exceeds its free memory. The column
+//! `padding` of the command table names the estimating function.
 
 use std::ops::Range;
 
 use crate::args::Args;
-use crate::command::{Spec, find};
+use crate::command::{Family, Spec, find};
 use crate::execute::number::integer;
 use crate::execute::strings::write_range;
-use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, value_max};
+use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, reserve, value_max};
 use crate::rare::Branch;
 use crate::values::StringView;
 use crate::values::string::needs_pieces;
@@ -104,6 +104,9 @@ pub(crate) fn write_part(
     let bytes = before_bytes.max(offset + patch.len());
     let gap = offset.saturating_sub(before_bytes);
     let is_in_pieces = ends_in_pieces(before, bytes, call.level());
+    // A flat string is copied once, when it is cut into pieces.
+    let is_cut = is_in_pieces && matches!(before, StringView::Flat(_));
+    reserve(if is_cut { bytes } else { bytes - before_bytes })?;
     // The host paces itself by the bytes that an entry creates beyond its payload.
     call.state.context.generated_bytes += gap;
     if is_in_pieces {
@@ -138,15 +141,24 @@ fn ends_in_pieces(before: StringView<'_>, bytes: usize, level: u8) -> bool {
 const COPIED_BYTES: usize = 1 << 20;
 
 /// Estimates the bytes that a command may generate beyond its payload, such as the zeros of
-/// `SETRANGE`. The result is at most [`MAX_VALUE_BYTES`].
+/// `SETRANGE`. The result is at most [`MAX_VALUE_BYTES`]. If the shard `is_metered`, an offset
+/// counts as nothing: most far offsets lie within their string, and the meter knows which.
 #[inline]
-pub fn padding(args: Args<'_>) -> usize {
+pub fn padding(args: Args<'_>, is_metered: bool) -> usize {
     // This spares `SET` and `GET` the lookup. No command with padding has such a short name.
     let spec = args.name().filter(|name| name.len() > 3).and_then(find);
+    let spec = spec.filter(|spec| !(is_metered && spec.pads_string()));
     spec.map_or(0, |spec| spec.padding_of(args).min(MAX_VALUE_BYTES))
 }
 
 impl Spec {
+    /// Whether the command may extend the string at its key up to an offset, as `SETRANGE` does.
+    pub(crate) fn pads_string(&self) -> bool {
+        self.padding.is_some()
+            && matches!(self.family, Family::String | Family::Bitmap)
+            && self.has_one_key()
+    }
+
     /// Like [`padding`], without an upper bound.
     #[inline]
     #[must_use]
@@ -184,7 +196,7 @@ mod tests {
     fn what_a_command_pads_is_known_before() {
         let padding_of = |line: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            padding(ArgsBuf::from_slices(&words).as_args())
+            padding(ArgsBuf::from_slices(&words).as_args(), false)
         };
         assert_eq!(padding_of("setRange key 4096 x"), 4_096);
         assert_eq!(padding_of("SETRANGE key 99999999999 x"), MAX_VALUE_BYTES);

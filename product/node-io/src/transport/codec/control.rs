@@ -17,7 +17,7 @@
 //! | `Report` | `node-cluster/planning.rs` |
 //! | `Lease` | `node-clients/metadata/` |
 //! | `LongRead` | `node-shards/replica/reads.rs` |
-//! | `Allowances` | `node-shards/root/capacity.rs` |
+//! | `Allowances`, `Memory` | `node-shards/root/capacity.rs` |
 //! | `Sentinel` | `node-clients/sentinel/` |
 //! | `Found` | `node-sharding/sampling.rs` |
 //! | `GroupCalls` | `node-sharding/sampling.rs` |
@@ -99,6 +99,8 @@ pub enum Control {
     /// The bytes of keys that the sender has room for in each of these shards. The receiver leads
     /// the shards, and evicts for all replicas. Sent only while keys may be evicted (P27).
     Allowances(Vec<(ShardId, u64)>),
+    /// The sender's spare memory, for the grants of leaders. Sent from level 6 on (P41).
+    Memory(MemoryReport),
     /// The sender's view as a Sentinel.
     Sentinel(SentinelMessage),
     /// The groups of keys that the sender's clients use together, and that should share a shard.
@@ -114,6 +116,16 @@ pub enum Control {
     Echo(u64),
     /// The sender's measurements, for the receiver's assessment of the cluster's health.
     Vitals(Box<Vitals>),
+}
+
+/// The memory that a node has for the requests of its shards (P41).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryReport {
+    /// The bytes that all requests together may take.
+    pub spare_bytes: u64,
+    /// The shard that has the sender's token, and so may take nearly all of them, with the entry in
+    /// which its request began to wait.
+    pub token: Option<(ShardId, u64)>,
 }
 
 /// A request of a client's node to the node that holds a cursor of `FT.AGGREGATE` (P39).

@@ -68,7 +68,7 @@ pub use client_control::{
 };
 pub use control::{
     Announced, Assignment, Control, CursorAction, CursorAnswer, CursorPage, CursorQuestion,
-    Directory, MetadataLeaseMessage, Report, SentinelMessage,
+    Directory, MemoryReport, MetadataLeaseMessage, Report, SentinelMessage,
 };
 pub use describe::describe_link;
 pub use founding::FoundingMessage;

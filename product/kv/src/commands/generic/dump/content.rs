@@ -9,11 +9,18 @@ use flotilla_json::Stored;
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
 
 use crate::execute::{
-    Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, record_work, value_max, work_max,
+    Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, memory, record_work, reserve, value_max,
+    work_max,
 };
 use crate::level::Gate;
 use crate::values::stream::StreamContent;
 use crate::values::{ListEdit, SetEdit, SortedSetEdit, StreamEdit, json};
+
+/// The copies of a text while its value is restored.
+const TEXT_COPIES: usize = 3;
+/// The memory of an element beside its texts: their allocations, and its places in a growing list
+/// and in the value.
+const PIECE_OVERHEAD_BYTES: usize = 128;
 
 const BAD_FORMAT: Failure = Failure::Text(b"ERR Bad data format");
 
@@ -41,8 +48,20 @@ impl Content {
             fields: Vec::new(),
             stream: StreamContent::default(),
         };
-        content.kind = match payload.value(full_reply_max(), &mut |piece| content.push(piece)) {
+        // A compressed text exists in the parser, here, and in the value.
+        let text_bytes_max = full_reply_max().min(memory::bytes_left() / TEXT_COPIES);
+        let mut pushed = Ok(());
+        let read = payload.value(text_bytes_max, &mut |piece| {
+            if pushed.is_ok() {
+                pushed = content.push(piece);
+            }
+        });
+        pushed?;
+        content.kind = match read {
             Ok((kind, _)) => kind,
+            Err(Problem::TooLong) if text_bytes_max < full_reply_max() => {
+                return Err(Failure::NeedsMemory);
+            }
             Err(Problem::TooLong) => return Err(Failure::TooLong),
             Err(_) => return Err(BAD_FORMAT),
         };
@@ -63,13 +82,21 @@ impl Content {
         }
     }
 
-    fn push(&mut self, piece: Piece<'_>) {
+    fn push(&mut self, piece: Piece<'_>) -> Result<(), Failure> {
+        let stream_bytes = self.stream.record_bytes;
+        let text_bytes = match piece {
+            Piece::Text(text) | Piece::Scored(text, _) => text.len(),
+            Piece::Field([field, value], _) => field.len() + value.len(),
+            _ => 0,
+        };
+        reserve(text_bytes * TEXT_COPIES + PIECE_OVERHEAD_BYTES)?;
         match piece {
             Piece::Text(text) => self.texts.push(text.to_vec()),
             Piece::Scored(member, score) => self.scored.push((member.to_vec(), score)),
             Piece::Field(texts, at_ms) => self.fields.push((texts.map(Vec::from), at_ms)),
             of_stream => self.stream.push(of_stream),
         }
+        reserve((self.stream.record_bytes - stream_bytes) * TEXT_COPIES)
     }
 
     /// Stores the value at a key that does not exist.

@@ -1,0 +1,193 @@
+use flotilla_shard::{SLOTS, ShardId, Slot, slot_of};
+
+use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Grant, Origin, WHOLE_SHARD};
+use crate::execute::compound;
+use crate::execute::transaction_commands::{Finish, Hold, Locking};
+use crate::scripts::{ScriptCall, ScriptSetting};
+use crate::{Answers, ArgsBuf, Machine, TABLE_VERSION, TransactionId, WatchCheck};
+
+const MIB: u64 = 1 << 20;
+const ID: TransactionId = TransactionId { node: 1, incarnation: 1, number: 1 };
+
+/// A machine whose leader has `spare_bytes` for a final grant, and nothing for an ordinary one.
+struct Shard {
+    machine: Machine,
+    last_seq: u64,
+    spare_bytes: u64,
+    final_grants: usize,
+}
+
+impl Shard {
+    fn new(spare_bytes: u64) -> Self {
+        let machine = Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))]);
+        Self { machine, last_seq: 0, spare_bytes, final_grants: 0 }
+    }
+
+    /// Applies commands as one batch, and further entries until all have their replies. Returns the
+    /// start of each reply.
+    fn send(&mut self, commands: &[ArgsBuf], are_joined: bool) -> Vec<String> {
+        let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+        let unsettled = Some(Vec::new());
+        let head = ChunkHead { origin, epoch: 1, acked: self.last_seq, floor: 0, unsettled };
+        let mut batch = ChunkWriter::begin(&head);
+        for (at, command) in commands.iter().enumerate() {
+            self.last_seq += 1;
+            let args = command.as_args();
+            let spec = crate::command::entry_of(args).expect("the command exists");
+            let key = spec.keys(args).ok().and_then(|mut keys| keys.next());
+            let slot = key.map_or(WHOLE_SHARD, |(_, key)| slot_of(key).0);
+            batch.push(self.last_seq, slot, 0, are_joined && at + 1 < commands.len(), args);
+        }
+        let mut answers = Answers::default();
+        self.apply(Some(&batch.finish()), &mut answers);
+        while self.machine.has_deferred() {
+            self.apply(None, &mut answers);
+        }
+        let start = |answer| {
+            let reply = answers.reply(answer);
+            String::from_utf8_lossy(&reply[..reply.len().min(4)]).trim().to_owned()
+        };
+        answers.iter().map(start).collect()
+    }
+
+    fn apply(&mut self, batch: Option<&[u8]>, answers: &mut Answers) {
+        let is_final = self.machine.memory_wait().is_some();
+        self.final_grants += usize::from(is_final);
+        let bytes = if is_final { self.spare_bytes } else { 0 };
+        let mut entry = EntryWriter::new(TABLE_VERSION, 1, None);
+        entry.set_grant(Grant { table_bytes_max: self.machine.bytes() + bytes, is_final });
+        batch.into_iter().for_each(|batch| entry.push_chunk(batch));
+        let index = self.machine.applied_index() + 1;
+        self.machine.apply(index, &entry.finish(), answers).expect("no checkpoint is named");
+    }
+
+    fn pipeline(&mut self, lines: &[&str]) -> Vec<String> {
+        self.send(&commands(lines), false)
+    }
+
+    /// Checks that a group gets `OOM`, and changes nothing.
+    fn refuses(&mut self, group: &[ArgsBuf]) {
+        let before = self.machine.keys_digest();
+        assert_eq!(self.send(group, true)[0], "-OOM", "{:?}", group.last());
+        assert_eq!(self.machine.keys_digest(), before);
+    }
+
+    /// Fills a key by repeating a command, in which `#` stands for a unique text of this length.
+    fn fill(&mut self, line: &str, count: usize, bytes: usize) {
+        let each =
+            (0..count).map(|number| command(&line.replace('#', &format!("{number:x<bytes$}"))));
+        self.send(&each.collect::<Vec<_>>(), false);
+    }
+}
+
+fn command(line: &str) -> ArgsBuf {
+    ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
+fn commands(lines: &[&str]) -> Vec<ArgsBuf> {
+    lines.iter().map(|line| command(line)).collect()
+}
+
+fn script(text: &str) -> ArgsBuf {
+    ScriptCall::new(text.as_bytes()).to_args_with(&ScriptSetting::default())
+}
+
+fn hold() -> ArgsBuf {
+    let watch = WatchCheck::default();
+    Hold { id: ID, primary: ShardId(2), locking: Locking::Wait, watch }.encode()
+}
+
+#[test]
+fn pipelined_commands_run_as_far_as_they_fit() {
+    let mut shard = Shard::new(5 * MIB);
+    let replies = shard.pipeline(&[
+        "SETBIT a 16000000 1",
+        "SETBIT b 16000000 1",
+        "SETBIT c 16000000 1",
+        "EXISTS c",
+        "SETBIT a 1 1",
+    ]);
+    assert_eq!(replies, [":0", ":0", "-OOM", ":0", ":0"]);
+    assert_eq!(shard.final_grants, 1);
+}
+
+#[test]
+fn small_requests_never_wait() {
+    let mut shard = Shard::new(0);
+    shard.pipeline(&["SETRANGE {k}a 9999 x", "RPUSH l 1 2", "LPOP l 2"]);
+    shard.send(&commands(&["COPY {k}a {k}b", "GET {k}b"]), true);
+    shard.send(&[script("return #string.rep('x', 1e5)")], false);
+    assert_eq!((shard.final_grants, shard.machine.key_count()), (0, 2));
+}
+
+#[test]
+fn transaction_above_its_grant_changes_nothing() {
+    let mut shard = Shard::new(3 * MIB);
+    shard.pipeline(&["SETRANGE {k} 999999 x", "SET old 1"]);
+    let copies = |count| (0..count).map(|number| command(&format!("COPY {{k}} {{k}}{number}")));
+    for first in [command("DEL old"), hold()] {
+        shard.refuses(&[first].into_iter().chain(copies(4)).collect::<Vec<_>>());
+    }
+    shard.refuses(&commands(&["FLUSHALL", "SETRANGE a 1999999 x", "SETRANGE b 1999999 x"]));
+    let mut pack = compound::begin(true, 0);
+    for key in ["a", "b"] {
+        let padding = command(&format!("SETRANGE {key} 1999999 x"));
+        compound::add(&mut pack, key.as_bytes(), padding.as_args());
+    }
+    shard.refuses(&[pack]);
+    assert_eq!(shard.send(&copies(2).collect::<Vec<_>>(), true), [":1", ":1"]);
+}
+
+#[test]
+fn prepare_reserves_memory_for_a_commit_without_a_limit() {
+    let mut shard = Shard::new(3 * MIB);
+    assert_eq!(shard.send(&[hold(), command("SETRANGE a 1999999 x")], true), ["+OK", ":200"]);
+    assert!(shard.machine.key_count() == 0 && shard.machine.memory() >= 2_000_000);
+    shard.send(&[Finish { id: ID, is_committed: true, results: None }.encode()], false);
+    assert!(shard.machine.key_count() == 1 && shard.machine.memory() < 3 * MIB);
+}
+
+#[test]
+fn full_shard_drains_a_queue_only_in_pieces() {
+    let mut shard = Shard::new(0);
+    shard.fill("RPUSH jobs #", 300, 10_000);
+    shard.refuses(&commands(&["LPOP jobs 300"]));
+    assert_eq!(shard.pipeline(&["LPOP jobs 150"; 2]), ["*150", "*150"]);
+    assert_eq!(shard.machine.key_count(), 0);
+}
+
+#[test]
+fn script_is_limited_by_its_heap_its_reply_and_its_data() {
+    let mut shard = Shard::new(12 * MIB);
+    for text in [
+        "redis.call('SET', 'a', 1) return #string.rep('x', 4e8)",
+        "return pcall(string.rep, 'x', 4e8)",
+        "return string.rep('x', 3e6)",
+        "local s = string.rep('x', 1e6) for i = 1, 20 do redis.pcall('SET', i, s) end",
+        "local s = string.rep('x', 1e6) for i = 1, 20 do redis.call('PUBLISH', 'c', s) end",
+    ] {
+        shard.refuses(&[script(text)]);
+    }
+    let rewrites = "local s = string.rep('x', 1e6) for i = 1, 20 do redis.call('SET', 'a', s) end";
+    shard.send(&[script(rewrites)], false);
+    assert_eq!(shard.machine.key_count(), 1);
+}
+
+#[test]
+fn deleted_values_count_until_the_script_ends() {
+    let mut shard = Shard::new(0);
+    let lines: Vec<_> = (0..10).map(|key| format!("SET {key} {}", "x".repeat(1 << 20))).collect();
+    shard.pipeline(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+    let replace = "local s = string.rep('y', 2^20) for i = 0, 9 do redis.call('SET', i, s) end";
+    shard.refuses(&[script(replace)]);
+    shard.send(&[script("for i = 0, 9 do redis.call('DEL', i) end")], false);
+    assert_eq!(shard.machine.key_count(), 0);
+}
+
+#[test]
+fn script_frees_the_old_version_of_its_hash() {
+    let mut shard = Shard::new(100 * MIB);
+    shard.fill("HSET h # value", 5_000, 100);
+    shard.send(&[script("for i = 1, 1000 do redis.call('HSET', 'h', i, 'v') end")], false);
+    assert!(!shard.machine.has_garbage());
+}
