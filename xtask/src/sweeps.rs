@@ -72,3 +72,13 @@ fn run_part(sweep: &Sweep) -> Result<(), String> {
     println!("{}: {cases} cases in {:.1?}", sweep.name, began.elapsed());
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generated_requests_stay_within_the_memory() {
+        Sweep::quick_memory(METER).run().unwrap_or_else(|findings| panic!("{findings}"));
+    }
+}

@@ -100,8 +100,6 @@ pub use scenario::Scenario;
 pub use script::Script;
 pub use sectors::{Change, Healing, Scattered, Sector, sectors, try_scattered, try_sector};
 pub use shrink::shrink;
-pub use sweeps::{
-    Depth, Meter, START_FLAGS, StartFlag, Sweep, exception_rows, numeric_ends, sample_requests,
-};
+pub use sweeps::{Depth, Meter, START_FLAGS, StartFlag, Sweep, numeric_ends, sample_requests};
 pub use trace::Listener;
 pub use world::World;

@@ -41,16 +41,6 @@ These limits are fixed. `cargo xtask update` generates this page from each crate
 A cluster with an unfinished upgrade may have [lower limits](upgrades.md#feature-levels).
 ";
 
-const COSTS_HEAD: &str = "
-## Exceptions to the promises on costs
-
-The [cost sweep](testing.md#the-cost-sweep) holds every command to the
-[promises on costs](guarantees.md#costs), except in these cases.
-
-| case | requests | effect | cause |
-|---|---|---|---|
-";
-
 #[test]
 fn the_page_of_limits_matches_the_constants() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -62,8 +52,6 @@ fn the_page_of_limits_matches_the_constants() {
         page.push_str("|---|--:|---|\n");
         page.extend(source.split("\n\n").filter(|item| is_current_limit(item)).map(row));
     }
-    page.push_str(COSTS_HEAD);
-    page.push_str(&flotilla_sim::exception_rows());
     let path = root.join("docs/limits.md");
     if std::env::var_os("UPDATE_LIMITS").is_some() {
         fs::write(&path, &page).expect("the page is writable");

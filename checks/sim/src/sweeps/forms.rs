@@ -123,6 +123,38 @@ impl Form {
         form
     }
 
+    /// The same request with arguments that ask for much. Each key is either `large`, or begins a
+    /// new value whose name ends with `new`.
+    pub(super) fn enlarged(&self, large: &str, new: &str, random: &mut Random) -> Words {
+        let mut words = self.words.clone();
+        for (at, meaning) in self.meanings.iter().enumerate().skip(1) {
+            // This count must match the list that follows.
+            if self.meanings[at - 1] == "FIELDS" {
+                continue;
+            }
+            let is_key = KEY_PLACEHOLDERS.contains(meaning);
+            let is_target = ["newkey", "destination", "destkey", "dst"].contains(meaning);
+            let new_key = format!("{at}{new}");
+            let choices: &[&str] = match *meaning {
+                _ if is_target => &[&new_key],
+                _ if is_key && self.meanings.contains(&"offset") => &[large, &new_key],
+                _ if is_key => &[large],
+                "count" => &["100", "3000", "9000000", "9000000", "-9000000"],
+                "offset" if self.spec.is_write() && !self.meanings.contains(&"LIMIT") => {
+                    &["7000000", "100000000", "4000000000"]
+                }
+                "start" | "offset" if self.spec.family != Family::Stream => &["0"],
+                "start" => &["-"],
+                "stop" | "end" if self.spec.family != Family::Stream => &["-1"],
+                "radius" | "width" | "height" => &["9000000"],
+                "path" if random.chance(50) => &["$", "$.a", "$.a[*]"],
+                _ => continue,
+            };
+            words[at] = (*random.pick(choices)).into();
+        }
+        words
+    }
+
     /// The same request with `keyword` as the name of its patterns and of its last keys.
     pub(super) fn named_like(&self, keyword: &str, keys: usize) -> Self {
         let mut form = self.clone();

@@ -29,7 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::run::panic_text;
 
-pub use costs::{Meter, exception_rows};
+pub use costs::Meter;
 pub use forms::sample_requests;
 pub use ranges::numeric_ends;
 pub use settings::{START_FLAGS, StartFlag};

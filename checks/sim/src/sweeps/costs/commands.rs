@@ -67,11 +67,11 @@ struct Effort {
 }
 
 pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<usize, String> {
-    let mut findings = Findings::new(scene.name);
+    let mut findings = Findings::default();
     let build = |size| Stage::build(scene, size, judge.meter);
     let mut usual = build(scale.elements / 10)?;
     let mut large = build(scale.elements)?;
-    findings.check("build", "the build", || {
+    findings.check("the build", || {
         large = build(scale.elements)?;
         Ok([judge.steps(&large.build_cost), large.check_count()].concat())
     })?;
@@ -89,7 +89,7 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
         let mut first = Some(alone);
         for (manner, copies) in plays {
             let name = format!("{} ({manner:?} of {copies})", shown(&case.request));
-            findings.check(case.spec.name, &name, || {
+            findings.check(&name, || {
                 let outcome = first.take().map_or_else(|| large.play(&case, manner, copies), Ok)?;
                 let built_bytes = built_bytes(&outcome, manner, one_reply_bytes);
                 let mut breaches = match manner {
@@ -109,10 +109,9 @@ pub(super) fn run(scene: &'static Scene, scale: Scale, judge: Judge) -> Result<u
         }
     }
     let load_nanos = large.build_cost.cpu_nanos;
-    findings.check("start", "the start", || Ok(judge.start(&large.rig.restart()?, load_nanos)))?;
+    findings.check("the start", || Ok(judge.start(&large.rig.restart()?, load_nanos)))?;
     if scene.is_data {
-        findings
-            .check("delete", "the deletion", || build(scale.elements)?.check_deletion(judge))?;
+        findings.check("the deletion", || build(scale.elements)?.check_deletion(judge))?;
     }
     findings.into_result()
 }

@@ -94,7 +94,7 @@ impl Disk {
     }
 
     /// The start of a cluster's only node from this disk.
-    pub(super) fn boot(&self) -> Boot {
+    pub(super) fn boot(&self, shards: usize) -> Boot {
         let recovered = |stored: &StoredShard| Recovered {
             hard_state: stored.hard_state,
             snapshot: stored.snapshot.meta.clone(),
@@ -102,7 +102,7 @@ impl Disk {
             damaged: Vec::new(),
         };
         Boot {
-            layout: Layout::local(&[address(0)], 1, 1).expect("one node fits"),
+            layout: Layout::local(&[address(0)], shards, 1).expect("one node fits"),
             me: NodeId(1),
             node_state: self.node_state.clone(),
             shards: self.shards.iter().map(|(shard, it)| (*shard, recovered(it))).collect(),

@@ -1,7 +1,6 @@
-//! The bounds on costs, the findings of one part, and the findings that are known and accepted.
+//! The bounds on costs, and the findings of one part.
 
 use super::meter::{Cost, Meter};
-use super::scenes::is_listed;
 
 /// The promised time of a turn.
 const TURN_NANOS_MAX: u64 = 50_000_000;
@@ -26,51 +25,6 @@ pub(super) enum Rule {
     Memory,
     /// A start takes at most twice the load of the data, and a fixed time.
     Start,
-}
-
-impl Rule {
-    /// The effect of breaking the rule, for the manual.
-    fn breach(self) -> &'static str {
-        match self {
-            Self::Turn => "a turn above 50 ms",
-            Self::Work => "uncounted work",
-            Self::Growth => "time that grows with the data, unlike in Redis",
-            Self::Memory => "memory above the margin",
-            Self::Start => "a slow start",
-        }
-    }
-}
-
-/// Commands that may break some rules. In a flood, the manner stands for the command.
-/// `cargo xtask update` copies them to `docs/limits.md`.
-struct Exception {
-    /// The scenes, in words for users.
-    case: &'static str,
-    scenes: &'static str,
-    commands: &'static str,
-    rules: &'static [Rule],
-    reason: &'static str,
-}
-
-const EXCEPTIONS: &[Exception] = &[Exception {
-    case: "many commands that each build a large value or reply, such as `SETRANGE` or `COPY`",
-    scenes: "padding copies bitmaps replies unions",
-    commands: "transaction script",
-    rules: &[Rule::Memory, Rule::Turn, Rule::Work],
-    reason: "a transaction or script is admitted whole, before its values and replies exist",
-}];
-
-/// The exceptions as the rows of a Markdown table: case, requests, broken rules and reason.
-pub fn exception_rows() -> String {
-    let code = |list: &str| {
-        let names = list.split_whitespace().map(|name| format!("`{}`", name.replace('|', " ")));
-        names.collect::<Vec<_>>().join(", ")
-    };
-    let row = |Exception { case, commands, rules, reason, .. }: &Exception| {
-        let rules: Vec<_> = rules.iter().map(|rule| rule.breach()).collect();
-        format!("| {case} | {} | {} | {reason} |\n", code(commands), rules.join("; "))
-    };
-    EXCEPTIONS.iter().map(row).collect::<Vec<_>>().concat()
 }
 
 /// A broken rule, with the figures.
@@ -126,9 +80,8 @@ impl Judge {
 }
 
 /// The findings in one scene.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Findings {
-    scene: &'static str,
     cases: usize,
     lines: Vec<String>,
 }
@@ -137,21 +90,15 @@ impl Findings {
     /// A rule is broken only if so many attempts in a row break it.
     const ATTEMPTS: usize = 3;
 
-    pub(super) fn new(scene: &'static str) -> Self {
-        Self { scene, cases: 0, lines: Vec::new() }
-    }
-
     /// Runs a case, and records the rules that each attempt breaks.
     pub(super) fn check(
         &mut self,
-        command: &str,
         case: &str,
         mut attempt: impl FnMut() -> Result<Vec<Breach>, String>,
     ) -> Result<(), String> {
         self.cases += 1;
         let mut attempt = || attempt().map_err(|reason| format!("{case}: {reason}"));
         let mut breaches = attempt()?;
-        breaches.retain(|(rule, _)| excuse(self.scene, command, *rule).is_none());
         for _ in 1..Self::ATTEMPTS {
             if !breaches.is_empty() {
                 let again = attempt()?;
@@ -171,14 +118,6 @@ impl Findings {
     }
 }
 
-/// The reason why a command may break a rule in a scene.
-fn excuse(scene: &str, command: &str, rule: Rule) -> Option<&'static str> {
-    let applies = |it: &&Exception| {
-        it.rules.contains(&rule) && is_listed(it.scenes, scene) && is_listed(it.commands, command)
-    };
-    EXCEPTIONS.iter().find(applies).map(|exception| exception.reason)
-}
-
 pub(super) fn millis(nanos: u64) -> String {
     format!("{:.2} ms", nanos as f64 / 1e6)
 }
@@ -191,20 +130,17 @@ pub(super) fn mebibytes(bytes: i64) -> String {
 mod tests {
     use super::*;
 
-    fn result_of(command: &str, rules: &[Rule]) -> Result<usize, String> {
-        let mut findings = Findings::new("string");
+    fn result_of(rules: &[Rule]) -> Result<usize, String> {
+        let mut findings = Findings::default();
         let mut rules = rules.iter();
-        findings
-            .check(command, "case", || Ok(vec![(*rules.next().expect("a rule"), "slow".into())]))?;
+        findings.check("case", || Ok(vec![(*rules.next().expect("a rule"), "slow".into())]))?;
         findings.into_result()
     }
 
     #[test]
     fn only_a_breach_in_every_attempt_is_a_finding() {
-        assert!(
-            result_of("ttl", &[Rule::Turn; 3]).is_err_and(|it| it.contains("Turn: case: slow"))
-        );
-        assert_eq!(result_of("ttl", &[Rule::Turn, Rule::Turn, Rule::Work]), Ok(1));
+        assert!(result_of(&[Rule::Turn; 3]).is_err_and(|it| it.contains("Turn: case: slow")));
+        assert_eq!(result_of(&[Rule::Turn, Rule::Turn, Rule::Work]), Ok(1));
     }
 
     #[test]
@@ -218,11 +154,5 @@ mod tests {
         };
         assert_eq!(rules(100 << 20), [Rule::Work]);
         assert_eq!(rules(10 << 20), [Rule::Turn, Rule::Work]);
-    }
-
-    #[test]
-    fn exception_covers_only_its_commands() {
-        assert_eq!(result_of("rename", &[Rule::Growth]), Ok(1));
-        assert!(result_of("ttl", &[Rule::Growth; 3]).is_err());
     }
 }

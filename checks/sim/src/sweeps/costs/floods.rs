@@ -6,9 +6,9 @@ use super::requests::{Manner, line, numbered, series};
 use super::rig::Rig;
 use crate::sweeps::forms::Words;
 
-const LIMIT_BYTES: i64 = 32 << 20;
+pub(super) const LIMIT_BYTES: i64 = 32 << 20;
 /// The margin that the manual gives to a small limit.
-const MARGIN_BYTES: i64 = 64 << 20;
+pub(super) const MARGIN_BYTES: i64 = 64 << 20;
 /// A history takes this much CPU time, which is several times the bound on its replay.
 const HISTORY_NANOS: u64 = 10_000_000_000;
 
@@ -66,9 +66,9 @@ pub(super) static OF_WORK: [Flood; 3] = [
 impl Flood {
     /// Checks that the node's memory stays within its limit and the margin.
     pub(super) fn check_memory(&self, judge: Judge) -> Result<usize, String> {
-        let mut findings = Findings::new(self.name);
+        let mut findings = Findings::default();
         for (name, pipeline) in self.pipelines() {
-            findings.check(&name, &name, || {
+            findings.check(&name, || {
                 let mut rig = Rig::new(judge.meter, LIMIT_BYTES as u64)?;
                 rig.ask(&(self.setup)())?;
                 let cost = rig.ask(&pipeline)?.cost;
@@ -108,8 +108,8 @@ impl Flood {
             outcome.error.map_or(Ok(()), Err)?;
             nanos += outcome.cost.cpu_nanos;
         }
-        let mut findings = Findings::new(self.name);
-        findings.check("start", "the start", || Ok(judge.start(&rig.restart()?, load_nanos)))?;
+        let mut findings = Findings::default();
+        findings.check("the start", || Ok(judge.start(&rig.restart()?, load_nanos)))?;
         findings.into_result()
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! The node's time passes by its counted work, so a run does not depend on the machine.
 
+use std::collections::BTreeSet;
+
+use flotilla_kv::execute::NEEDS_MEMORY;
 use flotilla_node::{ConnId, Event, Job, MemoryUse, Node, Notice, Now, Output, PortKind};
 use flotilla_raft::Time;
 use flotilla_resp::encode_command;
@@ -24,7 +27,7 @@ const WALL_MS: u64 = 1_700_000_000_000;
 /// This unknown command ends each pipeline. Its error repeats its name.
 const LAST_COMMAND: &str = "end-of-pipeline";
 /// The rig looks at so many bytes at each end of a piece of the replies.
-const SEEN_BYTES: usize = 200;
+const SEEN_BYTES: usize = 300;
 /// The error that replaces a reply above its limit begins so. The limit follows, in MiB.
 const TOO_LONG: &str = "-ERR the reply would be longer than ";
 
@@ -37,15 +40,19 @@ pub(super) struct Outcome {
     pub(super) replaced_bytes: usize,
     /// The first reply, if that is an error.
     pub(super) error: Option<String>,
-    is_complete: bool,
+    /// Whether the last reply is the meter's refusal.
+    pub(super) ends_out_of_memory: bool,
+    /// The clients that still wait for replies.
+    waiting: BTreeSet<ConnId>,
 }
 
-/// A node, its disk, and a client that reads all replies at once.
+/// A node, its disk, and clients that read all replies at once.
 pub(super) struct Rig {
     node: Node,
     disk: Disk,
     pub(super) account: Account,
     limit_bytes: u64,
+    shards: usize,
     time: Time,
     measured_at: Time,
     /// The inputs of the next turn.
@@ -59,19 +66,29 @@ pub(super) struct Rig {
 impl Rig {
     /// Starts a blank node with this memory limit.
     pub(super) fn new(meter: Meter, limit_bytes: u64) -> Result<Self, String> {
-        let mut rig = Self::boot(meter, limit_bytes, Disk::default(), Time(1));
+        Self::with_shards(meter, limit_bytes, 1)
+    }
+
+    /// The same with this many data shards.
+    pub(super) fn with_shards(
+        meter: Meter,
+        limit_bytes: u64,
+        shards: usize,
+    ) -> Result<Self, String> {
+        let mut rig = Self::boot(meter, limit_bytes, shards, Disk::default(), Time(1));
         rig.await_start()?;
         Ok(rig)
     }
 
-    fn boot(meter: Meter, limit_bytes: u64, disk: Disk, time: Time) -> Self {
+    fn boot(meter: Meter, limit_bytes: u64, shards: usize, disk: Disk, time: Time) -> Self {
         let mut account = Account::new(meter);
-        let node = account.book(|| Node::new(disk.boot(), now_at(time)));
+        let node = account.book(|| Node::new(disk.boot(shards), now_at(time)));
         Self {
             node: node.expect("the disk is the node's own"),
             disk,
             account,
             limit_bytes,
+            shards,
             time,
             measured_at: Time(0),
             events: Vec::new(),
@@ -85,7 +102,7 @@ impl Rig {
     /// Restarts the node as after a power loss. Returns the cost until the node serves keys.
     pub(super) fn restart(&mut self) -> Result<Cost, String> {
         let disk = std::mem::take(&mut self.disk);
-        *self = Self::boot(self.account.meter, self.limit_bytes, disk, self.time);
+        *self = Self::boot(self.account.meter, self.limit_bytes, self.shards, disk, self.time);
         self.await_start()
     }
 
@@ -99,11 +116,34 @@ impl Rig {
     /// Sends a pipeline on a new connection, which stays open. The cost includes the work that the
     /// node does right after the replies.
     pub(super) fn ask_and_stay(&mut self, pipeline: &[Words]) -> Result<Outcome, String> {
-        let mut bytes = Vec::new();
-        for words in pipeline {
-            encode_command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut bytes);
+        self.outcome = Outcome::default();
+        self.accept();
+        self.account.take_cost();
+        self.await_replies(&encoded(pipeline))
+    }
+
+    /// Sends each request on a connection of its own, all before the end of one turn.
+    pub(super) fn ask_from_many(
+        &mut self,
+        requests: impl Iterator<Item = Words>,
+    ) -> Result<Outcome, String> {
+        self.outcome = Outcome::default();
+        self.account.take_cost();
+        for request in requests {
+            self.accept();
+            let bytes = encoded(&[request]);
+            let Self { node, account, events, client, time, .. } = self;
+            account.book(|| {
+                events.drain(..).for_each(|event| node.handle(now_at(*time), event));
+                node.handle(now_at(*time), Event::Received { conn: *client, bytes: &bytes });
+            });
         }
-        encode_command(&[LAST_COMMAND.as_bytes()], &mut bytes);
+        self.turn(&[])?;
+        self.await_replies(&[])
+    }
+
+    /// Connects the next client.
+    fn accept(&mut self) {
         self.client.0 += 1;
         self.is_paused = false;
         let accepted = self.account.book(|| Event::Accepted {
@@ -113,9 +153,12 @@ impl Rig {
             local: address(0),
         });
         self.events.push(accepted);
-        self.account.take_cost();
-        self.outcome = Outcome::default();
-        self.run_until(&bytes, |rig| rig.outcome.is_complete)?;
+        self.outcome.waiting.insert(self.client);
+    }
+
+    /// Sends the last client's bytes, and waits until all clients have their replies.
+    fn await_replies(&mut self, unsent: &[u8]) -> Result<Outcome, String> {
+        self.run_until(unsent, |rig| rig.outcome.waiting.is_empty())?;
         self.settle()?;
         Ok(Outcome { cost: self.account.take_cost(), ..std::mem::take(&mut self.outcome) })
     }
@@ -199,9 +242,11 @@ impl Rig {
 
     fn carry_out(&mut self, output: &Output) -> Result<(), String> {
         match output {
-            Output::Send { conn, bytes } if *conn == self.client => self.outcome.record(bytes),
-            Output::Close { conn } | Output::Abort { conn } if *conn == self.client => {
-                self.outcome.is_complete = true;
+            Output::Send { conn, bytes } if self.outcome.waiting.contains(conn) => {
+                self.outcome.record(*conn, bytes);
+            }
+            Output::Close { conn } | Output::Abort { conn } => {
+                self.outcome.waiting.remove(conn);
             }
             Output::Pause { conn } if *conn == self.client => self.is_paused = true,
             Output::Resume { conn } if *conn == self.client => self.is_paused = false,
@@ -229,16 +274,31 @@ impl Rig {
 }
 
 impl Outcome {
-    fn record(&mut self, bytes: &[u8]) {
+    fn record(&mut self, client: ConnId, bytes: &[u8]) {
         let seen = bytes.len().min(SEEN_BYTES);
         if self.reply_bytes == 0 && bytes.starts_with(b"-") {
             self.error = String::from_utf8_lossy(&bytes[..seen]).lines().next().map(str::to_owned);
         }
         self.reply_bytes += bytes.len();
         let end = String::from_utf8_lossy(&bytes[bytes.len() - seen..]);
-        self.is_complete |= end.contains(LAST_COMMAND);
+        if end.contains(LAST_COMMAND) {
+            self.waiting.remove(&client);
+        }
+        let last = end.lines().rfind(|line| !line.contains(LAST_COMMAND));
+        self.ends_out_of_memory =
+            last.map_or(self.ends_out_of_memory, |it| it.ends_with(NEEDS_MEMORY));
         self.replaced_bytes = limit_in(&end).unwrap_or(self.replaced_bytes);
     }
+}
+
+/// The bytes of a pipeline, with the command that ends it.
+fn encoded(pipeline: &[Words]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for words in pipeline {
+        encode_command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut bytes);
+    }
+    encode_command(&[LAST_COMMAND.as_bytes()], &mut bytes);
+    bytes
 }
 
 /// The limit that the error for a long reply names, if the text has this error.
@@ -260,10 +320,10 @@ mod tests {
     #[test]
     fn only_the_error_for_a_long_reply_counts_as_replaced_bytes() {
         let mut outcome = Outcome::default();
-        outcome.record(b"+QUEUED\r\n-ERR a value may have at most 16 MiB\r\n");
+        outcome.record(ConnId(1), b"+QUEUED\r\n-ERR a value may have at most 16 MiB\r\n");
         assert_eq!(outcome.replaced_bytes, 0);
-        outcome.record(REPLY_TOO_LONG);
-        outcome.record(LAST_COMMAND.as_bytes());
+        outcome.record(ConnId(1), REPLY_TOO_LONG);
+        outcome.record(ConnId(1), LAST_COMMAND.as_bytes());
         assert_eq!(outcome.replaced_bytes, MAX_REPLY_BYTES);
     }
 }
