@@ -117,9 +117,9 @@ pub enum Input {
     /// acknowledging. The replica emits no entries to apply until another snapshot arrives with
     /// [`Effect::Restore`]. Entries emitted since the unreadable snapshot count as not applied.
     ///
-    /// Report the loss before any [`Input::Applied`] above the snapshot. The core may evict applied
-    /// entries from memory, and panics if it has to emit an evicted entry again. A host that has
-    /// the state and finds the file damaged takes a new snapshot instead.
+    /// A host may also report a state that it has dropped. The core then asks for the entries that
+    /// have left its memory with [`Effect::Load`]. A leader calls [`crate::Raft::resign`] first.
+    /// A host that has the state and finds the file damaged takes a new snapshot instead.
     StateLost,
     /// The snapshot reported as lost was readable after all. The host has the state at its index.
     StateFound,

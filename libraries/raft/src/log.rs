@@ -270,6 +270,26 @@ impl Log {
         self.advance_start();
     }
 
+    /// Takes the evicted entries above the snapshot back as unloaded ones, for a host that applies
+    /// them again. `configuration_at` returns the payload of an entry that is a configuration.
+    pub(crate) fn undo_evictions(&mut self, configuration_at: impl Fn(Index) -> Option<Payload>) {
+        if self.base > self.snapshot.index {
+            self.unloaded_through = self.unloaded_through.max(self.base);
+        }
+        while self.base > self.snapshot.index {
+            let index = self.base;
+            let term = self.term_at(index).expect("terms are known from the snapshot on");
+            let (kind, payload) = match configuration_at(index) {
+                Some(payload) => (EntryKind::Configuration, payload),
+                None => (EntryKind::Normal, Payload::default()),
+            };
+            self.ends.push_front(self.base_end);
+            self.base_end -= entry_bytes(payload.len());
+            self.entries.push_front(Entry { index, term, kind, payload });
+            self.base = index.previous();
+        }
+    }
+
     /// Replaces the entire log with a leader's snapshot. Until the write that names the snapshot is
     /// durable, the disk is known to match it only up to `agreed`.
     pub(crate) fn restore(&mut self, meta: SnapshotMeta, agreed: Index) {

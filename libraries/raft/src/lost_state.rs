@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 
 use crate::raft::Raft;
 use crate::role::Role;
-use crate::{Body, Effect, EntryKind, Index, Payload, ReplicaId, SnapshotMeta};
+use crate::{Body, Effect, EntryKind, Index, Payload, ReplicaId, SnapshotMeta, Time};
 
 impl Raft {
     /// Whether the state is lost ([`crate::Input::StateLost`]) and has not been replaced yet.
@@ -29,9 +29,25 @@ impl Raft {
         self.search.state_lost
     }
 
+    /// Ends this replica's leadership, if it leads. A leader calls this before it reports the loss
+    /// of a state that it has served from. It then leads again only in a later term.
+    pub fn resign(&mut self, now: Time, effects: &mut Vec<Effect>) {
+        if self.is_leader() {
+            self.now = self.now.max(now);
+            self.become_follower(None, effects);
+            self.end_step(effects);
+            self.due = self.next_due();
+        }
+    }
+
     /// Handles an unreadable snapshot. The entries emitted above it no longer count as applied.
     pub(crate) fn on_state_lost(&mut self, effects: &mut Vec<Effect>) {
         self.search.state_lost = true;
+        let configurations = self.configurations.versions();
+        self.log.undo_evictions(|index| {
+            let (_, configuration) = configurations.iter().find(|(at, _)| *at == index)?;
+            Some(Payload::new(configuration.encode()))
+        });
         self.emitted_index = self.log.snapshot().index;
         self.applied_index = self.emitted_index;
         self.applied_at = self.now;

@@ -106,6 +106,13 @@ impl Raft {
         if meta.index <= self.log.snapshot().index || Some(meta.index) <= self.held_index() {
             return;
         }
+        // The host has begun the snapshot before it lost its state, and goes on from the new file.
+        if self.lacks_state() {
+            assert!(meta.index <= self.commit_index, "a snapshot is of committed entries");
+            self.emitted_index = meta.index;
+            self.applied_index = meta.index;
+            return self.compact(meta);
+        }
         assert!(meta.index <= self.emitted_index, "a snapshot is of applied entries");
         let appended = self.log.appended_bytes();
         let Role::Leader(leader) = &mut self.role else { return self.compact(meta) };

@@ -443,6 +443,40 @@ fn a_replica_without_a_state_leaves_the_lead_to_others() {
     assert_eq!(role_after(&mut replica), RoleName::PreCandidate);
 }
 
+/// A follower that has applied three entries, of which the second is a configuration, and keeps
+/// none of them in memory.
+fn follower_without_applied_entries() -> (Alone, Vec<flotilla_raft::Entry>) {
+    let mut log = entries(1, &[1, 1, 1]);
+    log[1] = change(2, 1, &[1, 2, 3]);
+    let mut follower = Alone::new(&[], 1);
+    follower.raft.set_max_window_bytes(0);
+    follower.hear(2, 1, append((0, 0), 3, log.clone()));
+    follower.written();
+    follower.step(Input::Applied(Index(3)));
+    assert!(follower.raft.is_only_on_disk(Index(3)));
+    (follower, log)
+}
+
+#[test]
+fn a_dropped_state_is_rebuilt_from_evicted_entries() {
+    let (mut follower, log) = follower_without_applied_entries();
+    follower.step(Input::StateLost);
+    let effects = follower.step(Input::StateFound);
+    assert!(matches!(effects[..], [Effect::Load { from: Index(1), .. }]), "{effects:?}");
+    let effects = follower.step(Input::Loaded { from: Index(1), entries: log.clone() });
+    assert_eq!(effects, [Effect::Apply { entries: log }]);
+}
+
+#[test]
+fn a_snapshot_that_outlasts_its_state_begins_the_log() {
+    let (mut follower, _) = follower_without_applied_entries();
+    let meta = Box::new(follower.raft.snapshot_meta(Index(2)));
+    follower.step(Input::StateLost);
+    follower.step(Input::Compact { meta });
+    let effects = follower.step(Input::StateFound);
+    assert!(matches!(effects[..], [Effect::Load { from: Index(3), .. }]), "{effects:?}");
+}
+
 /// The new voters may still take themselves for learners, and then no other replica campaigns.
 #[test]
 fn a_replica_without_a_state_campaigns_while_its_configuration_is_uncommitted() {
