@@ -63,6 +63,7 @@ mod network;
 mod packets;
 mod pairs;
 mod phases;
+mod poison;
 mod queue;
 mod random;
 mod replay;

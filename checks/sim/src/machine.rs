@@ -15,6 +15,7 @@ use crate::causes::Causes;
 use crate::clock::{Clocks, Micros};
 use crate::contacts::{Contacts, Postmark};
 use crate::helper::Helper;
+use crate::poison::{CrashFile, Poison};
 
 /// A process that pauses for no longer than this counts as healthy.
 const USUAL_PAUSE: Micros = 20_000;
@@ -24,6 +25,9 @@ const USUAL_PAUSE: Micros = 20_000;
 pub(crate) struct Machine {
     pub(crate) disk: MemoryDisk,
     pub(crate) clocks: Clocks,
+    pub(crate) crash_file: CrashFile,
+    /// The effect of marked requests here, if they have one.
+    pub(crate) poison: Option<Poison>,
     /// The highest feature level that the installed program knows.
     pub(crate) known_level: u8,
     /// The node state that counts as one of a level below the served ones.
@@ -131,6 +135,8 @@ impl Machine {
         Self {
             disk: MemoryDisk::new(),
             clocks,
+            crash_file: CrashFile::default(),
+            poison: None,
             known_level: FEATURE_LEVEL,
             outdated_state: None,
             boots: 0,

@@ -15,7 +15,9 @@ pub use ailments::Ailment;
 pub use cluster::{Cluster, SEGMENT_BYTES};
 pub use ports::PortRange;
 pub use process::{Process, Resident, is_running};
-pub use program::{flotilla, flotilla_limited, output_of, program, released_program};
+pub use program::{
+    flotilla, flotilla_limited, flotilla_within, output_of, program, released_program,
+};
 pub use redis::RedisServer;
 pub use wire::{Wire, request};
 

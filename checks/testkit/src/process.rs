@@ -61,6 +61,11 @@ impl Process {
         let _ = self.child.wait();
     }
 
+    /// Whether the process has ended.
+    pub fn has_ended(&mut self) -> bool {
+        self.child.try_wait().expect("it is ours").is_some()
+    }
+
     /// Waits until it has ended.
     pub fn wait(&mut self) -> ExitStatus {
         wait_for("the process ends", || self.child.try_wait().expect("it is ours"))

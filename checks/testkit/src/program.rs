@@ -27,12 +27,30 @@ pub fn flotilla() -> Command {
 
 /// The binary under test, in a process that can't have more than so many descriptors.
 pub fn flotilla_limited(descriptors: u64) -> Command {
-    limited(program(), descriptors)
+    limited(program(), Some(descriptors), None)
 }
 
-pub(crate) fn limited(program: &str, descriptors: u64) -> Command {
+/// The binary under test, in a process with so many bytes of address space.
+pub fn flotilla_within(address_space: u64) -> Command {
+    limited(program(), None, Some(address_space))
+}
+
+/// A program with limits on its descriptors and on the bytes of its address space.
+pub(crate) fn limited(
+    program: &str,
+    descriptors: Option<u64>,
+    address_space: Option<u64>,
+) -> Command {
+    let descriptors = descriptors.map(|most| format!("ulimit -n {most} && "));
+    // A process that aborts at this limit leaves no core file.
+    let address_space =
+        address_space.map(|most| format!("ulimit -c 0 && ulimit -v {} && ", most >> 10));
+    let limits: String = descriptors.into_iter().chain(address_space).collect();
+    if limits.is_empty() {
+        return Command::new(program);
+    }
     let mut command = Command::new("sh");
-    let script = format!("ulimit -n {descriptors} && exec \"$0\" \"$@\"");
+    let script = format!("{limits}exec \"$0\" \"$@\"");
     command.args(["-c", &script, program]);
     command
 }

@@ -128,7 +128,7 @@ groups:
         annotations:
           summary: "A replica on {{ $labels.instance }} has stopped"
           runbook_url: docs/runbooks.md#flotillahaltedreplica
-          description: It could not apply an entry. Report the line in the node's log as a bug.
+          description: It could not apply an entry. `flotilla status` names the request.
       - alert: FlotillaClockSet
         expr: abs(flotilla_wall_clock_shift_seconds) > 1
         labels: {severity: warning}

@@ -19,7 +19,9 @@ use flotilla_cli::login::{FirstPassword, NodeLogin};
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Rejected, resolve};
 use flotilla_server::Startup;
-use flotilla_tools::arguments::{Backup, Leave, Nodes, Plan, Restore, Set, Status, Upgrade, Where};
+use flotilla_tools::arguments::{
+    Backup, Leave, Nodes, Plan, Restore, Retry, Set, Skip, Status, Upgrade, Where,
+};
 use flotilla_tools::groups::Groups;
 use flotilla_tools::migrate::{compare::Compare, export::Export, import::Import};
 use flotilla_tools::units;
@@ -64,6 +66,10 @@ pub(crate) enum Verb {
     Groups(Groups),
     /// Show the cluster's feature level, or complete a rolling upgrade with --finish
     Upgrade(Upgrade),
+    /// Let halted replicas try their entry again, for example with more memory
+    Retry(Retry),
+    /// Skip the request that has halted all replicas of a shard, and keep all other writes
+    Skip(Skip),
     /// Show the slots of each shard, and preview the effect of adding or removing shards
     Plan(Plan),
     /// Show the hash slot, shard, nodes and group of each given key

@@ -32,7 +32,9 @@ mod up;
 use std::process::ExitCode;
 
 use flotilla_server::{LogFormat, LogLevel};
-use flotilla_tools::{backup, groups, locate, members, migrate, plan, restore, status, upgrade};
+use flotilla_tools::{
+    backup, groups, halted, locate, members, migrate, plan, restore, status, upgrade,
+};
 
 use crate::arguments::Verb;
 
@@ -63,6 +65,8 @@ pub fn run() -> ExitCode {
         Verb::Shell(shell) => shell::run(&shell),
         Verb::Status(status) => status::run(&status),
         Verb::Upgrade(upgrade) => upgrade::run(&upgrade),
+        Verb::Retry(retry) => halted::retry(&retry),
+        Verb::Skip(skip) => halted::skip(&skip),
         Verb::Backup(backup) => backup::run(&backup),
         Verb::Restore(restore) => restore::run(&restore),
         Verb::Changes(changes) => flotilla_tools::archive::changes::run(&changes),

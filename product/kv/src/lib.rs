@@ -39,7 +39,7 @@
 //! | machine | `machine`, `snapshot`, `cluster`, `replay`, `eviction`, `indexes` | applying entries, reads, waiting for locks, the state hash; snapshots; the cluster map; the replay of an append-only file; the choice of keys to evict; a replica's search indexes |
 //! | sessions | `session` | the replies that make a retried command run once |
 //! | commands | `command`, `commands`, `execute` | the table's columns; rows and functions by family; the call of a row's function |
-//! | | `state`, `transactions`, `entry` | `ShardState`, on which commands run; its lock queue and decisions; the format of entries and of waiting commands |
+//! | | `state`, `transactions`, `entry`, `witness` | `ShardState`, on which commands run; its lock queue and decisions; the format of entries and of waiting commands; the names of requests that may end a process |
 //! | | `scripts`, `exclusive`, `functions`, `permissions`, `publications` | Lua calls and the script cache; calls that lock all shards; stored libraries; ACL checks; messages |
 //! | keys | `keyspace`, `metadata`, `cache_settings`, `following`, `index_catalog`, `live_documents`, `feed`, `changes`, `moves` | hash tables, expiry, watches, the undo log; functions, scripts, users, settings and the definitions of indexes; the formats of effects, of their readers and of moves |
 //! | values | `values` | lists, sets, hashes, sorted sets and streams, packed or as trees; JSON documents and strings, whole or in pieces |
@@ -94,6 +94,7 @@ mod replay;
 mod state;
 mod transactions;
 mod values;
+mod witness;
 
 pub use args::{Args, ArgsBuf, Malformed};
 pub use command::{Readiness, TABLE_VERSION, awaited_keys};

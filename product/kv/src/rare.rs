@@ -9,13 +9,11 @@
 
 use std::cell::Cell;
 
-use crate::entry::ChunkCommand;
-
 /// Gets a branch and its condition, and returns whether the branch is taken.
 pub type Chooser = fn(Branch, bool) -> bool;
 
-/// Gets the commands of a request, and panics if the request must end its process.
-pub type Killer = fn(&[ChunkCommand<'_>]);
+/// Gets the encoded arguments of a command, and panics if the command must end its process.
+pub type Killer = fn(&[u8]);
 
 thread_local! {
     static KILLER: Cell<Option<Killer>> = const { Cell::new(None) };
@@ -58,9 +56,9 @@ pub fn set_killer(killer: Option<Killer>) {
 
 /// Marks the start of a script or of a step of a transaction, at which a test may end the process.
 #[inline]
-pub(crate) fn may_die(request: &[ChunkCommand<'_>]) {
+pub(crate) fn may_die<'a>(commands: impl Iterator<Item = &'a [u8]>) {
     if let Some(killer) = KILLER.get() {
-        killer(request);
+        commands.for_each(killer);
     }
 }
 

@@ -18,10 +18,10 @@ use flotilla_lua::Interrupt;
 
 use crate::hashing::hash_words;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, KeyBackup, Keyspace};
-use crate::machine::Witness;
 use crate::metadata::Metadata;
 use crate::scripts::{Attempt, Budget, ScriptCache};
 use crate::transactions::{LockQueue, LockSet, ReplayContext, Transactions};
+use crate::witness::Witness;
 
 /// An entry charges the compilation of a script only once, for up to this many scripts. The Lua
 /// engine caches more than these.

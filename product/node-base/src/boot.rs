@@ -8,11 +8,13 @@
 //! disk may have *lost*, and the node never uses such a replica under its old id (P4).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flotilla_access::Secrets;
 use flotilla_raft::Recovered;
 use flotilla_shard::{Layout, NodeId, ShardId};
 
+use crate::crash_notes::CrashNotes;
 use crate::options::Options;
 
 /// Whether a disk keeps synced data through a power loss.
@@ -73,6 +75,8 @@ pub struct Boot {
     pub http_port: u16,
     /// Whether the disk keeps synced data.
     pub durable: Durability,
+    /// The entries in which earlier processes have died (P13).
+    pub crash_notes: Arc<CrashNotes>,
     /// Limits and timeouts.
     pub options: Options,
 }

@@ -6,6 +6,7 @@
 //! | [`facts`], [`gate`] | what a node knows about itself and the cluster; every layer reads it |
 //! | [`limits`], [`budget`], [`log_writes`] | limits, the memory budget, pending writes of the log |
 //! | [`health`] | meters, and pure functions from the nodes' reports to the cluster's health |
+//! | [`crash_notes`], [`skips`] | the entries in which processes have died, and the requests that operators have skipped |
 //! | [`log_line`], [`probe`] | lines for the operator, and steps for the simulator |
 //! | [`buffer_pool`], [`id_map`], [`small_map`], [`prefixes`] | containers |
 
@@ -15,6 +16,7 @@
 pub mod boot;
 pub mod budget;
 pub mod buffer_pool;
+pub mod crash_notes;
 pub mod event;
 pub mod facts;
 pub mod gate;
@@ -26,6 +28,7 @@ pub mod log_writes;
 pub mod options;
 pub mod prefixes;
 pub mod probe;
+pub mod skips;
 pub mod small_map;
 pub mod timeouts;
 

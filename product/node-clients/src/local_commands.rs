@@ -200,8 +200,10 @@ impl Clients {
         let now = facts.last_now;
         match action {
             NodeAction::ChangeCluster => {
-                // `FLOTILLA CHANGE` concerns the placement of keys, or else the nodes.
-                let of_keys = backend.sharding.on_request(facts, backend.shards, args);
+                // `FLOTILLA CHANGE` concerns a halt, the placement of keys, or else the nodes.
+                let of_halt = backend.cluster.on_halt_request(io, backend.shards, args);
+                let of_keys =
+                    of_halt.or_else(|| backend.sharding.on_request(facts, backend.shards, args));
                 let of_nodes = || {
                     backend.cluster.on_request(
                         facts,

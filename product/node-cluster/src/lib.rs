@@ -14,6 +14,7 @@
 //! | follows the cluster map | `feature_level`, `migration`, `added_shards`, `move_log` |
 //! | gets and loses replicas | `replace_replica`, `move_replica` |
 //! | plans, as the meta shard's leader | `planning`, `requests`, `settings` |
+//! | takes and spreads the skips of fatal requests | `skips` |
 //! | stops | `stopping` |
 //!
 //! Invariant: no replica starts before the node knows its cluster and has checked its disk, or
@@ -40,6 +41,7 @@ pub mod requests;
 pub mod rollback_detection;
 pub mod salvage;
 pub mod settings;
+pub mod skips;
 mod start_options;
 pub(crate) mod stopping;
 

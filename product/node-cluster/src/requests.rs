@@ -16,9 +16,7 @@ const USAGE: &str = "ERR usage: FLOTILLA CHANGE [DRYRUN] LEAVE node… | STAY no
 
 /// Returns the request and whether it is a dry run, or the text of an error reply.
 pub fn change_request(args: Args<'_>) -> Result<(Request, bool), String> {
-    // The first two words are `FLOTILLA CHANGE`.
-    let words = args.iter().skip(2).map(|word| String::from_utf8_lossy(word).to_lowercase());
-    let words: Vec<String> = words.collect();
+    let words = lowercase_words(args);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let rest = words.strip_prefix(&["dryrun"]);
     let request = match rest.unwrap_or(&words) {
@@ -28,6 +26,11 @@ pub fn change_request(args: Args<'_>) -> Result<(Request, bool), String> {
         _ => return Err(USAGE.to_owned()),
     };
     Ok((request, rest.is_some()))
+}
+
+/// The words after `FLOTILLA CHANGE`.
+pub(crate) fn lowercase_words(args: Args<'_>) -> Vec<String> {
+    args.iter().skip(2).map(|word| String::from_utf8_lossy(word).to_lowercase()).collect()
 }
 
 fn numbers(nodes: &[&str]) -> Result<Vec<NodeId>, String> {

@@ -10,7 +10,7 @@ use flotilla_raft::Index;
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
-use crate::replica::{Halt, Replica};
+use crate::replica::{Failure, Replica};
 use crate::replicas::Replicas;
 use crate::replies::Replies;
 
@@ -48,7 +48,7 @@ impl ApplyBudget {
         io: &Io,
         replica: &mut Replica,
         replies: &mut Replies,
-    ) -> Result<Option<Index>, Halt> {
+    ) -> Result<Option<Index>, Failure> {
         replica.apply_some(facts, io, &mut self.bytes_left, replies)
     }
 

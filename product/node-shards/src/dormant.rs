@@ -93,6 +93,11 @@ impl Dormant {
         self.recovered.contains_key(&shard)
     }
 
+    /// The index of the snapshot with which a replica will start.
+    pub(super) fn snapshot_index(&self, shard: ShardId) -> Index {
+        self.recovered.get(&shard).map_or(Index(0), |recovered| recovered.snapshot.index)
+    }
+
     /// Whether a replica was stopped whose data is not being removed yet.
     pub(super) fn is_retired(&self, shard: ShardId) -> bool {
         self.retired.contains(&shard)

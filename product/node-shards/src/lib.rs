@@ -53,10 +53,14 @@ mod slow_leader;
 pub mod snapshots;
 pub mod wake_warnings;
 
+use std::sync::Arc;
+
 use flotilla_node_base::Durations;
 use flotilla_node_base::boot::Boot;
+use flotilla_node_base::crash_notes::CrashNotes;
 use flotilla_node_base::event::Now;
 use flotilla_node_base::log_writes::LogWrites;
+use flotilla_node_base::skips::Skip;
 use flotilla_raft::Effect;
 
 use crate::apply_budget::ApplyBudget;
@@ -102,6 +106,9 @@ pub struct Shards {
     jobs: u64,
     /// The number of log entries that were repaired in this boot.
     repaired: u64,
+    /// The entries in which processes have died, and the skipped requests (P13).
+    crash_notes: Arc<CrashNotes>,
+    skips: Vec<Skip>,
 
     /// The leader of each shard, as far as this node knows.
     pub leaders: Leaders,
@@ -147,10 +154,18 @@ pub struct Shards {
 impl Shards {
     /// Creates the state before any replica starts. Unless the disk `is_known`, that is, in use by
     /// this node before, the log's recovered data is ignored.
-    pub fn new(boot: Boot, is_known: bool, log_writes: LogWrites, now: Now) -> Self {
+    pub fn new(
+        boot: Boot,
+        is_known: bool,
+        log_writes: LogWrites,
+        skips: Vec<Skip>,
+        now: Now,
+    ) -> Self {
         let idle_check = IdleCheck::new(&boot.options, now.time);
         Self {
             replicas: Replicas::default(),
+            crash_notes: Arc::clone(&boot.crash_notes),
+            skips,
             log_writes,
             lacks_replicas: false,
             replies: Replies::default(),

@@ -10,7 +10,8 @@
 //! | `Serving` | a job takes it | `Offloaded` |
 //! | `Offloaded` | the job returns | `Serving` |
 //! | any of these | the core restores a received snapshot | `Loading` |
-//! | `Serving`, `Offloaded` | an entry fails, or the leader's trial of a script panics | `Halted` |
+//! | any of these | an entry or a trial fails, or a skip outdates the table | `Halted` |
+//! | `Halted` | a snapshot may be loaded (`root/halts.rs`) | `Loading` |
 //!
 //! Invariants:
 //! - Entries are applied in order, without gaps, from the snapshot's index on. While a snapshot
@@ -18,26 +19,28 @@
 //! - A replica that does not lead holds no requests, and reads are served only at an applied index.
 //! - While the table is being loaded from a snapshot, committed entries wait and nothing is served,
 //!   but the core keeps voting and acknowledging (P11).
-//! - A replica whose entry has panicked is halted: its core stops too, so it neither votes nor
-//!   acknowledges (P13). `root/raft_driver.rs` keeps that rule: it gives such a core no input.
+//! - A halted replica has no table. Its core keeps voting too, unless the table has diverged (P13).
 
 pub mod apply;
+mod halt;
 pub mod offload;
 pub mod publishing;
 mod reads;
 pub mod repair;
 mod round_trips;
 mod start;
+pub mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::machine::{Answers, Machine};
 use flotilla_kv::snapshot::{DetachedPart, Restorer};
+use flotilla_node_base::crash_notes::Halt;
 use flotilla_node_base::event::SnapshotChunk;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
 use flotilla_raft::{Effect, Entry, Index, Input, Raft, ReplicaId, SnapshotMeta, Term, Time};
-use flotilla_shard::{META, Membership, NodeId, ShardId};
+use flotilla_shard::{FoundingRecord, META, Membership, NodeId, ShardId};
 
 use crate::buffers::LogShare;
 use crate::leader::LeaderState;
@@ -47,12 +50,13 @@ use crate::lease_backoff::ReadLeaseBackoff;
 use crate::leased_reads::Unapplied;
 use crate::replica::offload::{Offloaded, TableChange};
 use crate::replica::repair::Backoff;
+use crate::replica::watch::Watch;
 use crate::replies::Replies;
 use crate::snapshots::load::Loading;
 use crate::snapshots::replay_work::ReplayWork;
 
-pub(crate) use apply::{Applied, Halt, panic_text};
-pub use apply::{apply_entry, payload_of};
+pub use apply::{Applied, Failure, Fault, payload_of};
+pub(crate) use apply::{apply_entry, panic_text};
 
 /// One of the shard's first replicas, and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +126,7 @@ pub enum State {
         /// The number of chunks requested so far.
         requested: u32,
     },
-    /// An entry could not be applied (P13).
+    /// The replica has dropped its table, or has not loaded one (P13).
     Halted,
 }
 
@@ -140,6 +144,10 @@ pub struct Replica {
     pub raft: Raft,
     /// The table.
     pub state: State,
+    /// The reason why the replica has halted, until it loads a table that passes that entry.
+    pub halt: Option<Halt>,
+    /// Notes the entries that may end the process, and refuses skipped requests.
+    pub watch: Watch,
     /// Replaced tables, cleared but not yet completely freed.
     former: Vec<Machine>,
     /// The leader state, while this replica leads.
@@ -213,13 +221,14 @@ impl Replica {
         members: Vec<Member>,
         raft: Raft,
         snapshot: SnapshotMeta,
-        empty: Machine,
-        hash_seed: u64,
+        record: &FoundingRecord,
+        watch: Watch,
     ) -> Self {
+        let hash_seed = record.hash_seed;
         let found_until = raft.last_index();
         let found_term = raft.term();
         let state = if snapshot.index == Index(0) {
-            State::Serving(Box::new(empty))
+            empty_table(record, shard)
         } else {
             loading(hash_seed, None, snapshot.clone())
         };
@@ -229,6 +238,8 @@ impl Replica {
             members,
             raft,
             state,
+            halt: None,
+            watch,
             former: Vec::new(),
             lead: None,
             ready_learners: Vec::new(),
@@ -419,11 +430,6 @@ impl Replica {
         self.machine_mut().is_none_or(|machine| machine.free(at_most))
     }
 
-    /// Whether the replica has halted and no longer participates.
-    pub fn is_halted(&self) -> bool {
-        matches!(self.state, State::Halted)
-    }
-
     /// The node of a replica of this shard.
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         let founder = self.members.iter().find(|member| member.replica == replica);
@@ -521,7 +527,10 @@ impl Replica {
 
     /// Queues committed entries; [`Replica::apply_some`] applies them.
     pub fn on_committed(&mut self, entries: Vec<Entry>) {
-        self.queue.extend(entries);
+        // The core has emitted these entries before it has heard of the halt.
+        if !self.is_halted() {
+            self.queue.extend(entries);
+        }
     }
 
     /// Whether the table includes all entries up to `index`, so that a snapshot there is useless.
@@ -575,23 +584,17 @@ impl Replica {
     /// No gap results: the core goes on with the entry after the snapshot. A table that is with a
     /// job is freed when that job returns, since no replica waits for the job any more.
     fn begin_load(&mut self, meta: SnapshotMeta) {
-        self.queue.clear();
-        self.heavy_entry = None;
+        self.forget_entries(meta.index);
         self.is_recovering_indexes = self.shard != META;
         // A leader may receive the state that it lost, including the first entry of its term.
         if let Some(lead) = &mut self.lead {
             lead.open |= meta.term >= lead.term;
             lead.trials = Trials::after(meta.index);
         }
-        self.applied = meta.index;
-        self.publishes_since = None;
         // The snapshot does not say when its last transaction ended.
         self.transaction_at = Index(meta.index.0.saturating_sub(1));
-        self.cut = None;
         self.snapshot = meta.clone();
-        self.replay_work = ReplayWork::default();
         self.snapshot_damaged = false;
-        self.next_attempt = Backoff::default();
         let bytes_before = self.known_bytes();
         self.former_lookups = self.lookups();
         let former =
@@ -601,6 +604,17 @@ impl Replica {
             machine.clear();
             self.former.push(*machine);
         }
+    }
+
+    /// Forgets all that refers to the table, whose successor begins at a snapshot with this index.
+    fn forget_entries(&mut self, snapshot: Index) {
+        self.queue.clear();
+        self.heavy_entry = None;
+        self.applied = snapshot;
+        self.publishes_since = None;
+        self.cut = None;
+        self.replay_work = ReplayWork::default();
+        self.next_attempt = Backoff::default();
     }
 
     /// Whether the snapshot must be loaded and no chunk has been requested.
@@ -727,6 +741,11 @@ impl Replica {
         matches!(&self.state, State::Loading { meta, next, .. }
             if meta.index == index && *next == number)
     }
+}
+
+/// The table of a shard before its first entry.
+fn empty_table(record: &FoundingRecord, shard: ShardId) -> State {
+    State::Serving(Box::new(Machine::new(record.hash_seed, &record.map.ranges_of(shard))))
 }
 
 /// The state of a table before the first chunk of its snapshot is requested.

@@ -148,7 +148,7 @@ impl Summary {
         }
         let due = replica.raft.deadline().min(replica.deferred_until.unwrap_or(Time::NEVER));
         Self {
-            due: if replica.is_halted() { Time::NEVER } else { due },
+            due: if replica.has_diverged() { Time::NEVER } else { due },
             log_bytes: replica.raft.log_bytes(),
             replay_bytes: replica.replay_bytes(),
             wakeups_at,

@@ -121,6 +121,7 @@ impl Node {
     /// Begins a graceful stop: the node transfers its leaderships, accepts no new ones, and asks
     /// its peers whether it may stop. It keeps serving clients and voting.
     pub fn begin_stop(&mut self, now: Now) {
+        self.shards.note_applied();
         self.cluster.begin_stop(&mut self.facts, &mut self.io, &mut self.shards, now);
     }
 

@@ -43,7 +43,7 @@ pub struct Inspection {
     pub awaits_job: bool,
     /// The time until which a follower applies nothing, so that its snapshot catches up.
     pub deferred_until: Option<Time>,
-    /// Whether the replica has stopped, since an entry could not be applied (P13).
+    /// Whether the replica has dropped its table, and loads none (P13).
     pub halted: bool,
     /// Whether the replica accepts no entries for now, since the log is full.
     pub has_full_log: bool,
@@ -71,6 +71,11 @@ impl Node {
             has_full_log: self.shards.has_full_log(replica.shard),
             could_vote: replica.could_vote(),
         })
+    }
+
+    /// Whether the shard's open snapshot file is one that a peer has sent.
+    pub fn receives_snapshot(&self, shard: ShardId) -> bool {
+        self.shards.snapshots.receiver.has_file(shard)
     }
 
     /// Returns the Raft core of this node's replica of a shard, if there is one.

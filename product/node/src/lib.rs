@@ -93,7 +93,7 @@ pub use flotilla_node_base::options::{
     FORMER_DISK_IS_LOST, FirstUsers, Options, SENTINEL_MASTER_NAME, Serve, Startup,
 };
 pub use flotilla_node_base::timeouts::Timeouts;
-pub use flotilla_node_base::{Durations, limits, probe};
+pub use flotilla_node_base::{Durations, crash_notes, limits, probe, skips};
 pub use flotilla_node_clients::connection as client;
 pub use flotilla_node_clients::metadata::Freshness;
 pub use flotilla_node_clients::settings::table::{SETTINGS, Setting, SettingScope};
@@ -101,13 +101,14 @@ pub use flotilla_node_clients::stats::activity::Traffic;
 pub use flotilla_node_clients::stats::command_counts::CommandCount;
 pub use flotilla_node_clients::status::readers::ReaderStatus;
 pub use flotilla_node_clients::status::{
-    CacheDatabase, CacheStatus, IndexBuildStatus, IoActivity, MoveStatus, NodeStatus, Process,
-    ReplicaStatus, SentinelStatus, ShardStatus, Status, TrackingStatus,
+    CacheDatabase, CacheStatus, HaltStatus, IndexBuildStatus, IoActivity, MoveStatus, NodeStatus,
+    Process, ReplicaStatus, SentinelStatus, ShardStatus, Status, TrackingStatus,
 };
 pub use flotilla_node_cluster::salvage;
 pub use flotilla_node_cluster::settings::{
     ClusterSetting, SettingBackup, SettingRisk, SettingStore, SettingUnit,
 };
+pub use flotilla_node_cluster::skips::SKIPS_LEVEL;
 pub use flotilla_node_io::transport::codec::{PREFACE as LINK_PREFACE, describe_link};
 pub use flotilla_node_sharding::{ShardingReport, sharding_edit};
 pub use flotilla_node_shards::cache::tiny_sizes::refusal_of_limit;

@@ -28,6 +28,8 @@ use flotilla_node_io::transport::peers::Peer;
 use flotilla_raft::{Input, ReplicaId, Time};
 use flotilla_shard::{NodeId, Request};
 
+use flotilla_node_cluster::skips::send_skips;
+
 use crate::node::Node;
 
 /// The most bytes that a link may send before its hello is complete. A stranger must not fill the
@@ -216,6 +218,9 @@ impl Node {
         };
         let to_text = |error: LinkError| error.to_string();
         if packet.kind == PacketKind::Founding {
+            // A peer that has just become founded has dropped the earlier skips.
+            let peer = hello.from;
+            send_skips(io, shards, peer);
             return cluster.on_founding(facts, io, conn, &packet.body, now).map_err(to_text);
         }
         let is_member = !link.stranger && cluster.founding.admits(hello);
@@ -290,6 +295,7 @@ impl Node {
                 cluster.on_replica_assignment(facts, io, shards, admitted, now);
             }
             PacketKind::Options => cluster.on_options(facts, io, node, body)?,
+            PacketKind::Skips => cluster.on_skips(facts, io, shards, body, now)?,
             PacketKind::Wakeups => {
                 shards.on_wakeup_packet(facts, io, node, body).map_err(to_text)?;
             }
@@ -451,6 +457,7 @@ impl Node {
         }
         self.shards.clock.on_new_link(node);
         self.cluster.send_map(&self.facts, &mut self.io, node);
+        send_skips(&mut self.io, &self.shards, node);
         self.cluster.send_addresses(&mut self.io, node);
         self.cluster.send_stop_ticket(&mut self.io, node);
         self.io.notifications.map_may_change = true;

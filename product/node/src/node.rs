@@ -287,6 +287,7 @@ impl Node {
                 self.cluster.begin_rollback_check(&self.facts, &mut self.io, now);
             }
             self.cluster.founding.on_durable();
+            self.cluster.follow_durable_skips(&self.facts, &mut self.io, &mut self.shards, now);
             self.io.notifications.map_may_change = true;
             self.dispatch_notifications(now);
         }

@@ -65,6 +65,7 @@ impl Node {
             let reason = format!("node {me} of the requested list is not {}", state.address);
             return Err(BootError::Refused(reason));
         }
+        let skips = state.skips.clone();
         let start = Start::of(&boot.options, &address);
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
         let access = Acl::new(boot.options.password, boot.secrets.clone())
@@ -73,7 +74,7 @@ impl Node {
         let io = Io::new(&boot, &facts);
         let mut node = Self {
             cluster: Cluster::new(founding, &boot, has_moved, now.time),
-            shards: Shards::new(boot, !discards_shards, log_writes, now),
+            shards: Shards::new(boot, !discards_shards, log_writes, skips, now),
             requests: Requests::default(),
             busy_meter: BusyMeter::default(),
             coordinator: Coordinator::default(),

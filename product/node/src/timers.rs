@@ -84,6 +84,7 @@ impl Node {
         let Self { facts, io, shards, cluster, .. } = self;
         cluster.start_if_confirmed(facts, io, shards, now);
         shards.retry_lost_states(facts, io, now);
+        shards.resume_halted(facts, io, now);
         cluster.request_replicas(facts, io, shards, now);
         self.expire_requests(now);
         if self.sharding.deadline() <= now.time {

@@ -46,6 +46,7 @@ mod batch_channel;
 mod clock;
 mod config;
 mod connection;
+mod crash_file;
 mod defragmentation;
 mod dump;
 mod frames;

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_disk::{DirectoryLock, WriteMode, overwrite_in_place};
+use flotilla_node::crash_notes::CrashNotes;
 use flotilla_node::{
     Boot, BootError, FORMER_DISK_IS_LOST, FileTask, FirstUsers, Job, Node, Options as NodeOptions,
     PortKind, Secrets,
@@ -26,6 +27,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::clock::Clock;
 use crate::config::{Config, ConfigFiles, ServerError};
+use crate::crash_file::CrashFile;
 use crate::frames::Frames;
 use crate::job_pool::{JobPool, job_threads};
 use crate::lane::{Lane, Parts};
@@ -128,7 +130,9 @@ pub(crate) fn run_node(
     let (recovery, lane) = read.map_err(failed)?;
     report_recovery(&lane);
     // Create the node first, so that data which the node rejects stays unmodified.
-    let node = start_node(config, address, &ports, &probe, lane, clock)?;
+    let (crash_file, notes) = CrashFile::read(&config.data, lane.fresh);
+    let node = start_node(config, address, &ports, &probe, lane, Arc::clone(&notes), clock)?;
+    crash_file.begin(&notes);
     let log = recovery.begin(&mut disk.for_start()).map_err(failed)?;
     // Other versions, and copies of a data directory, leave files that everybody can read.
     if let Err(error) = for_own_files(&config.data, make_private) {
@@ -188,7 +192,9 @@ pub(crate) fn run_node(
         opening,
         tls_switch: TlsSwitch::begin(config, tls.as_ref()),
     };
-    Lane::new(parts).run(config.stop_wait)
+    let outcome = Lane::new(parts).run(config.stop_wait);
+    crash_file.end();
+    outcome
 }
 
 /// Hands the client ports and the Unix socket to the network. With `is_stale`, first closes the
@@ -274,6 +280,7 @@ fn start_node(
     ports: &Ports,
     probe: &Probe,
     lane: RecoveredLane,
+    crash_notes: Arc<CrashNotes>,
     clock: Clock,
 ) -> Result<Node, ServerError> {
     // The node takes this id only if its disk has none, or needs a new identity.
@@ -306,6 +313,7 @@ fn start_node(
         cluster_port: Ports::number(ports.cluster.as_ref()),
         http_port: Ports::number(ports.http.as_ref()),
         durable: probe.durability,
+        crash_notes,
         options: NodeOptions {
             former_disk_is_lost: config.data.join(FORMER_DISK_IS_LOST).exists(),
             is_on_network: network_ip(config, address).is_some(),

@@ -280,12 +280,12 @@ impl TextLog {
             }
             Notice::Info(text) => log_line(Level::Info, text),
             Notice::Warning(text) | Notice::Restart(text) => log_line(Level::Warning, text),
-            Notice::Halted { shard, index, reason } => log_line(
-                Level::Error,
-                format_args!(
-                    "halted shard={shard} index={index}: {reason}; the other replicas keep running"
-                ),
-            ),
+            Notice::Halted { shard, index, reason } => {
+                log_line(
+                    Level::Error,
+                    format_args!("halted shard={shard} index={index}: {reason}"),
+                );
+            }
             Notice::Fatal(text) => log_line(Level::Error, text),
             Notice::Link { node, up: true } => {
                 log_line(Level::Info, format_args!("link up node={node}"));

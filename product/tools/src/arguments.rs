@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use clap::Args;
 use flotilla_cli::login::NodeLogin;
 use flotilla_kv::keyspace::DATABASES;
+use flotilla_node::skips::LoggedRequest;
 
 use crate::{archive, settings, units};
 
@@ -114,6 +115,32 @@ pub struct Upgrade {
     pub(crate) finish: bool,
 }
 
+/// `flotilla retry`, and a part of `flotilla skip`
+#[derive(Debug, Args)]
+pub struct Retry {
+    /// Only this shard [default: each shard with a halted replica]
+    #[arg(long, value_name = "SHARD")]
+    pub(crate) shard: Option<u32>,
+    #[command(flatten)]
+    pub(crate) contact: Contact,
+    #[command(flatten)]
+    pub(crate) login: NodeLogin,
+}
+
+/// `flotilla skip`
+#[derive(Debug, Args)]
+pub struct Skip {
+    #[command(flatten)]
+    pub(crate) halted: Retry,
+    /// Skip the request although a replica may have executed it, and its client may have had the
+    /// reply. Such a replica is rebuilt
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
+    /// Don't ask on a terminal
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
 /// `flotilla plan`
 #[derive(Debug, Args)]
 pub struct Plan {
@@ -208,6 +235,10 @@ pub struct Backup {
     /// partial
     #[arg(long, requires = "from_data")]
     pub(crate) keep_all_writes: bool,
+    /// With --from-data: leave out this request, which has halted the nodes or ended the previous
+    /// run, and keep all other writes. May be repeated
+    #[arg(long, value_name = "REQUEST", requires = "from_data")]
+    pub(crate) skip: Vec<LoggedRequest>,
     /// Verify the backup or archive at URL instead of taking a backup; needs no cluster
     #[arg(long, value_name = "URL", conflicts_with_all = ["at", "to", "mib_per_second"])]
     pub(crate) verify: Option<PathBuf>,

@@ -11,6 +11,7 @@ pub mod archive;
 pub mod arguments;
 pub mod backup;
 pub mod groups;
+pub mod halted;
 pub mod locate;
 pub mod members;
 pub mod migrate;

@@ -27,6 +27,7 @@ use flotilla_shard::MemberState;
 
 use crate::archive;
 use crate::arguments::{Check, Status};
+use crate::halted::{describe, halts};
 use crate::sharding::{self, Summary};
 use crate::upgrade::standing;
 use crate::view::{ClusterView, NodeView, ShardView};
@@ -168,10 +169,20 @@ fn builds(view: &ClusterView) -> Vec<String> {
 /// The sick nodes, the failures that the cluster would survive, and the health, a line each.
 fn health(view: &ClusterView) -> String {
     let mut lines: Vec<String> = view.health.findings.iter().map(|it| it.text.clone()).collect();
+    for shard in &view.shards {
+        lines.extend(halts(shard).map(|(replica, halt)| describe(shard, replica, halt)));
+    }
     lines.extend(archive::health::lines(&view.readers));
+    let has_halted = |id| view.shards.iter().any(|it| it.id == id && halts(it).next().is_some());
     match view.tolerance() {
         None => lines.push(Health::UNKNOWN_TOLERANCE.to_owned()),
         Some(tolerance) if tolerance.stopped_shards.is_empty() => lines.extend(tolerance.lines),
+        Some(tolerance) if tolerance.stopped_shards.iter().all(|id| has_halted(*id)) => {
+            lines.push(format!(
+                "{}: see `flotilla retry` and `flotilla skip`",
+                tolerance.lines.concat()
+            ));
+        }
         Some(tolerance) => lines.push(format!(
             "{}: start the missing nodes;\n{IF_MAJORITY_IS_LOST}",
             tolerance.lines.concat()

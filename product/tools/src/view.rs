@@ -176,6 +176,9 @@ pub(crate) struct ReplicaView {
     /// The search indexes that the replica is building.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) index_builds: Vec<flotilla_node::IndexBuildStatus>,
+    /// The entry that has halted the replica, if one has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) halt: Option<flotilla_node::HaltStatus>,
 }
 
 impl ClusterView {
@@ -471,6 +474,7 @@ impl ReplicaView {
             lag: if own.role == "leader" { Some(0) } else { lag },
             caught_up: false,
             index_builds: own.index_builds.clone(),
+            halt: own.halt.clone(),
         }
     }
 }

@@ -144,6 +144,10 @@ const FORMER_VOTERS: usize = 2;
 /// The checkers that keep state during a run.
 #[derive(Debug)]
 pub(crate) struct Checkers {
+    /// Whether a scenario has poisoned machines, so that replicas may halt and replay (P13).
+    pub(crate) expects_halts: bool,
+    /// Whether a scenario skips a request that replicas have executed.
+    pub(crate) has_two_histories: bool,
     /// The positions of the nodes with a vote.
     pub(crate) voters: BTreeMap<ShardId, Vec<usize>>,
     /// The voters that each shard had before, the latest last: a commit may be seen after a change.
@@ -206,6 +210,8 @@ impl Checkers {
     pub(crate) fn new(config: &Config) -> Self {
         let nodes = config.layout.nodes.len() + config.joiners;
         Self {
+            expects_halts: false,
+            has_two_histories: false,
             voters: voters(config),
             former_voters: BTreeMap::new(),
             logs: vec![NodeLogs::default(); nodes],
@@ -351,11 +357,14 @@ impl Checkers {
     ) -> Result<(), String> {
         let Observation { replica, state_hash, all_given } = look;
         let shard = replica.shard;
-        if replica.halted {
+        if replica.halted && !self.expects_halts {
             return Err("halted: an entry could not be applied (P13)".to_string());
         }
         let led = replica.leads.then_some(replica.term);
         let seen = self.nodes[node].entry(shard).or_default();
+        if self.expects_halts {
+            seen.progress.forget_applied();
+        }
         seen.progress.check(replica)?;
         let begins = led.is_some() && seen.leads != led;
         seen.leads = led;
@@ -364,7 +373,10 @@ impl Checkers {
         if begins {
             self.on_leader(node, replica, counters)?;
         }
-        if moved && let Some(hash) = state_hash() {
+        if moved
+            && !self.has_two_histories
+            && let Some(hash) = state_hash()
+        {
             self.nodes[node].entry(shard).or_default().applied = Some(applied);
             let compared = self.states.on_state(shard, applied, hash, node)?;
             counters.states_compared += u64::from(compared);

@@ -13,6 +13,11 @@ pub(crate) struct Monotonic {
 }
 
 impl Monotonic {
+    /// Allows a replica to apply its log again.
+    pub(crate) fn forget_applied(&mut self) {
+        self.applied = Index(0);
+    }
+
     /// Checks and records the replica's current values.
     pub(crate) fn check(&mut self, replica: &Inspection) -> Result<(), String> {
         if replica.term < self.term {

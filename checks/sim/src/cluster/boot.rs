@@ -1,5 +1,6 @@
 //! Starts processes, recovers their logs, and ends them.
 
+use flotilla_node::crash_notes::Ending;
 use flotilla_node::{Boot, BootError, Durability, Node, Options, Secrets, Serve};
 use flotilla_node_cluster::founding::NodeState;
 use flotilla_raft::{EntryKind, Payload};
@@ -119,6 +120,7 @@ impl Cluster {
             cluster_port: CLUSTER_PORT,
             http_port: 0,
             durable: Durability::Yes,
+            crash_notes: self.machines[at].crash_file.open(lane.fresh),
             options,
         }
     }
@@ -353,6 +355,7 @@ impl Cluster {
         self.checkers.steadiness.mark_unhealthy(at, self.now);
         let boot = self.machines[at].boots;
         let killed = loss == Loss::Nothing;
+        self.machines[at].crash_file.ending = if killed { Ending::Killed } else { Ending::Unknown };
         self.counters.power_cuts += u64::from(!killed);
         if !self.machines[at].founded {
             self.counters.marks.reach(Mark::CrashBeforeFounding);

@@ -15,6 +15,7 @@ use crate::features::Feature;
 use crate::helper::Job;
 use crate::machine::Incoming;
 use crate::marks::Mark;
+use crate::poison;
 
 /// A process that restarts itself is back after this time.
 const RESTART_DELAY: Micros = 10_000;
@@ -57,6 +58,7 @@ impl Cluster {
         let now = self.now;
         let clocks = self.machines[at].clocks;
         let paused_until = self.machines[at].paused_until;
+        poison::begin_turn(self.machines[at].poison);
         let may_read_script_report = self.may_read_script_report(at);
         let Some(process) = self.machines[at].process_of(boot) else { return };
         if paused_until > now {
@@ -97,6 +99,9 @@ impl Cluster {
         match self.checkers.shortcuts.end_turn(&process.node, read.time, &mut self.counters) {
             Ok(reads) => reads.iter().for_each(|read| self.record_leased_read(read.as_args(), at)),
             Err(wrong) => self.fail(wrong),
+        }
+        if poison::has_died() {
+            return self.die(at);
         }
         self.note_freshness(at, freshness);
         self.note_causes(at, has_tried_script);
@@ -143,6 +148,13 @@ impl Cluster {
         self.take_time(at, duration);
     }
 
+    /// Ends a process that a request has killed. Its supervisor starts the next one.
+    fn die(&mut self, at: usize) {
+        self.machines[at].crash_file.deaths += 1;
+        self.process_ends(at, super::Loss::Nothing);
+        self.after(RESTART_DELAY, ClusterEvent::PowerOn { at });
+    }
+
     /// Runs the node's jobs, and returns each some time later.
     fn run_jobs(&mut self, at: usize, boot: u64) {
         while let Some(mut job) =
@@ -150,6 +162,9 @@ impl Cluster {
         {
             let charged_before = charged();
             job.run();
+            if poison::has_died() {
+                return self.die(at);
+            }
             let work = charged().wrapping_sub(charged_before);
             let extra = match Pool::of(at, boot, &job) {
                 Some(pool) => self.queue_job(pool, work),
@@ -313,7 +328,7 @@ impl Cluster {
                 self.refuse(at, reason.clone());
             }
             Notice::Fatal(reason) => self.fail(format!("node {} exits: {reason}", at + 1)),
-            Notice::Halted { shard, index, reason } => self
+            Notice::Halted { shard, index, reason } if !self.checkers.expects_halts => self
                 .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
             Notice::Link { node, up: false } => {
                 self.hosts.links_lost.insert((at, *node));

@@ -115,6 +115,7 @@ impl World {
                 cluster_port: 0,
                 http_port: 0,
                 durable: Durability::Yes,
+                crash_notes: std::sync::Arc::default(),
                 options: options.clone(),
             };
             let node = Node::new(boot, now(0)).expect("a blank disk fits every layout");

@@ -9,6 +9,7 @@ mod cluster_scans;
 mod cuts;
 mod dead_links;
 mod fan_out;
+mod fatal_entries;
 mod hot_keys;
 mod late_frames;
 mod late_kills;

@@ -74,10 +74,7 @@ impl Cluster {
 
     /// The command that starts the process of a place.
     pub(super) fn command(&self, place: usize, data: &Path) -> Command {
-        let mut command = match self.descriptors_max {
-            Some(most) => limited(&self.program, most),
-            None => Command::new(&self.program),
-        };
+        let mut command = limited(&self.program, self.descriptors_max, self.address_space_max);
         let port = self.port(place).to_string();
         match self.launch {
             Launch::Serve => {

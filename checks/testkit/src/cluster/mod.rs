@@ -45,6 +45,8 @@ pub struct Cluster {
     pub segment_bytes: Option<&'static str>,
     /// The most descriptors that a node may have.
     pub descriptors_max: Option<u64>,
+    /// The most address space that a node may have, bytes.
+    pub address_space_max: Option<u64>,
 
     launch: Launch,
     /// By place. The nodes of `up` are not listed, since they are that process's children.
@@ -67,6 +69,7 @@ impl Cluster {
             host: "127.0.0.1",
             segment_bytes: Some(SEGMENT_BYTES),
             descriptors_max: None,
+            address_space_max: None,
             launch,
             processes: BTreeMap::new(),
             up: None,

@@ -18,6 +18,7 @@ mod durability;
 mod elastic;
 mod examples;
 mod failover;
+mod fatal_requests;
 mod forwarded;
 mod full_disk;
 mod health;

@@ -11,7 +11,7 @@ const KV: [&str; 7] = [
     "keyspace metadata cache_settings changes feed following index_catalog \
      live_documents moves",
     "command commands entry exclusive execute functions permissions publications scripts \
-     state transactions",
+     state transactions witness",
     "session",
     "cluster eviction indexes machine replay snapshot",
     "lib",

@@ -8,7 +8,7 @@ use super::{at, code_lines, none, root, rust_files};
 /// The modules of each layer, from the bottom. No module may use one of a later layer.
 const LAYERS: [&str; 10] = [
     "acts causes clock config contacts counters event family fault features forcing helper history \
-     hosts layout machine marks network pairs queue random read_errors scenario trace",
+     hosts layout machine marks network pairs poison queue random read_errors scenario trace",
     "check mixed workload",
     "cluster",
     "clients",

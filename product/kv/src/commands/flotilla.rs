@@ -99,7 +99,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         family: Family::Server,
         summary: "Starts or cancels the removal of nodes, or changes a cluster setting, like \
                   `flotilla leave`, `stay` and `set`. Only the leader of the meta shard accepts \
-                  this command.",
+                  these requests. A halted node accepts those of `flotilla retry` and `skip`.",
         complexity: "O(N) in the number of shards",
         difference: "Not in Redis.",
         route: Route::Local(Local::Flotilla(FlotillaVerb::Change)),

@@ -1,17 +1,16 @@
 //! Tells the host which request an entry is running, and refuses the requests that an operator has
 //! skipped (P13).
 //!
-//! A *request* is a command group (`groups.rs`): one command, or a whole transaction. The host sets
+//! A request is a command group (`groups.rs`): one command, or a whole transaction. The host sets
 //! a [`Witness`] only for an entry that has ended a process, or that follows a skip.
 //!
 //! # Invariants
 //! - A witness without skipped requests changes no state and no reply.
 //! - A skipped request changes no key, and holds no lock. Its session records an error.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 
 use flotilla_resp::encode;
-use serde::{Deserialize, Serialize};
 
 use super::Machine;
 use super::answers::AnswerSink;
@@ -26,53 +25,15 @@ use crate::execute::home_call::{HomeReply, commands_of, is_home_call};
 use crate::execute::transaction_commands::{Finish, begun_by};
 use crate::rare;
 use crate::scripts::ScriptCall;
+pub use crate::witness::{RequestKey, RunningRequest, Witness};
 
 /// The reply to a skipped request.
 const SKIPPED: &str = "ERR the command was not executed: it has stopped the replicas of its shard, \
     and an operator has skipped it";
-/// A description names this many commands of a transaction, and this many bytes of a name or key.
+/// A description names this many commands of a transaction, and this many characters of a name or
+/// key. So a crash note fits into a page.
 const NAMED_COMMANDS_MAX: usize = 3;
-const NAMED_BYTES_MAX: usize = 48;
-
-/// Identifies a request in the logs of all replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestKey {
-    /// The boot nonce of the request's origin.
-    pub nonce: u64,
-    /// The sequence number of the request's first command.
-    pub seq: u64,
-}
-
-/// A request that an entry runs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunningRequest {
-    /// The request's identity.
-    pub key: RequestKey,
-    /// The commands with their first keys, and the client's node, in printable ASCII. Values may be
-    /// secret, and are left out.
-    pub text: String,
-    /// False if other shards rely on the request, as on the decision of a transaction.
-    pub may_skip: bool,
-}
-
-/// The host's part in applying one entry.
-#[derive(Default)]
-pub struct Witness {
-    /// Gets each request before that request runs.
-    pub on_request: Option<Box<dyn Fn(RunningRequest) + Send + Sync>>,
-    /// The requests to refuse.
-    pub skipped: Vec<RequestKey>,
-    /// The requests of `skipped` that the entry has refused.
-    pub refused: Vec<RequestKey>,
-    /// Whether the entry's state hash may be of a table that has executed a skipped request.
-    pub ignores_state_hash: bool,
-}
-
-impl fmt::Debug for Witness {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Witness").field("skipped", &self.skipped).finish_non_exhaustive()
-    }
-}
+const NAMED_CHARS_MAX: usize = 48;
 
 impl Witness {
     /// Reports a request that is about to run. Returns whether the request is skipped.
@@ -84,8 +45,11 @@ impl Witness {
             return true;
         }
         if let Some(on_request) = &self.on_request {
-            let text = describe(group, sink.head.origin.node);
-            on_request(RunningRequest { key, text, may_skip: may_skip(group) });
+            let node = sink.head.origin.node;
+            let commands = commands_in(group);
+            let text = describe(&commands, node, false);
+            let text_with_keys = describe(&commands, node, true);
+            on_request(RunningRequest { key, text, text_with_keys, may_skip: may_skip(group) });
         }
         false
     }
@@ -104,7 +68,7 @@ impl Execution<'_> {
     pub(super) fn refuses_skipped(&mut self, group: &Group<'_>, sink: &mut AnswerSink<'_>) -> bool {
         let witness = self.state.context.witness.as_mut();
         if !witness.is_some_and(|witness| witness.skips(group, sink)) {
-            rare::may_die(group);
+            rare::may_die(group.iter().map(|command| command.args.bytes()));
             return false;
         }
         let error = |out: &mut Vec<u8>| encode::error(out, SKIPPED);
@@ -152,8 +116,8 @@ fn may_skip(group: &Group<'_>) -> bool {
     Finish::of(first).is_none() && entry_of(first).is_none_or(|spec| spec.role != Role::Resolve)
 }
 
-/// Describes a request by the commands of its client, or else by those that carry it.
-fn describe(group: &Group<'_>, node: u32) -> String {
+/// The commands of a request's client, or else those that carry the request.
+fn commands_in<'a>(group: &Group<'a>) -> Vec<Args<'a>> {
     let mut commands = Vec::new();
     for command in group {
         unpack(command.args, &mut commands);
@@ -164,7 +128,13 @@ fn describe(group: &Group<'_>, node: u32) -> String {
     if commands.iter().any(is_of_client) {
         commands.retain(is_of_client);
     }
-    let named = commands.iter().take(NAMED_COMMANDS_MAX).map(|args| describe_command(*args));
+    commands
+}
+
+/// Describes a request. Values may be secret, and are left out.
+fn describe(commands: &[Args<'_>], node: u32, has_keys: bool) -> String {
+    let named =
+        commands.iter().take(NAMED_COMMANDS_MAX).map(|args| describe_command(*args, has_keys));
     let mut text = named.collect::<Vec<_>>().join(", ");
     if commands.len() > NAMED_COMMANDS_MAX {
         let _ = write!(text, " and {} more commands", commands.len() - NAMED_COMMANDS_MAX);
@@ -184,8 +154,8 @@ fn unpack<'a>(args: Args<'a>, commands: &mut Vec<Args<'a>>) {
     }
 }
 
-/// The command's name, its script, its first key, and its database if that is not 0.
-fn describe_command(args: Args<'_>) -> String {
+/// The command's name, its script, perhaps its first key, and its database if that is not 0.
+fn describe_command(args: Args<'_>, has_key: bool) -> String {
     let (mut text, key) = if let Some(call) = ScriptCall::of(args) {
         let name = match call.function {
             Some(function) => format!("FCALL {}", printable(function.as_bytes())),
@@ -201,7 +171,7 @@ fn describe_command(args: Args<'_>) -> String {
         let key = spec.and_then(|spec| spec.keys(args).ok()?.next());
         (name.to_uppercase().replace('|', " "), key.map(|(_, key)| key))
     };
-    if let Some(key) = key {
+    if has_key && let Some(key) = key {
         let _ = write!(text, " \"{}\"", printable(key));
     }
     if args.database() != 0 {
@@ -212,9 +182,9 @@ fn describe_command(args: Args<'_>) -> String {
 
 /// The first bytes of a name, escaped.
 fn printable(name: &[u8]) -> String {
-    let shown = &name[..name.len().min(NAMED_BYTES_MAX)];
-    let rest = if shown.len() < name.len() { "..." } else { "" };
-    format!("{}{rest}", shown.escape_ascii())
+    let mut escaped = name.escape_ascii().map(char::from);
+    let shown: String = escaped.by_ref().take(NAMED_CHARS_MAX).collect();
+    if escaped.next().is_some() { shown + "..." } else { shown }
 }
 
 #[cfg(test)]
@@ -272,7 +242,8 @@ mod tests {
     #[test]
     fn witness_names_each_request_and_changes_nothing() {
         let (watched, seen) = apply(&MIXED, 0);
-        let texts: Vec<&str> = seen.iter().take(2).map(|it| it.text.as_str()).collect();
+        let texts: Vec<&str> = seen.iter().take(2).map(|it| it.text_with_keys.as_str()).collect();
+        assert_eq!(seen[0].text, "SET from node 2");
         assert_eq!(texts, [r#"SET "a" from node 2"#, r#"INCR "b", INCR "c" from node 2"#]);
         assert_eq!(seen.iter().map(|it| it.key.seq).collect::<Vec<_>>(), [1, 2, 4, 5]);
         let mut plain = Machine::new(1, &[(Slot(0), Slot(16_383))]);

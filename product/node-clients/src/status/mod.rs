@@ -405,6 +405,22 @@ pub struct ReplicaStatus {
     /// On a leader: the number of voters that the shard can lose and stay available.
     #[serde(default)]
     pub survivable_losses: Option<u32>,
+    /// The entry that has halted the replica, if one has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halt: Option<HaltStatus>,
+}
+
+/// The entry in which a node has failed twice (P13).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HaltStatus {
+    /// The entry's index.
+    pub entry: u64,
+    /// The failure and its request, as a sentence without keys.
+    pub reason: String,
+    /// The id of that request, if it may be skipped.
+    pub request: Option<String>,
+    /// The highest entry that the node is known to have applied, also before its start.
+    pub applied_before: u64,
 }
 
 /// A replica's build of a search index.

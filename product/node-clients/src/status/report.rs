@@ -10,7 +10,7 @@
 //! | `missing_indexes` | a voter on this node is still recovering its search indexes | ready |
 //! | `missing_links` | this node has just started, and lacks a link to a running peer | ready |
 //! | `departure` | this node still serves, but is leaving the cluster | ready |
-//! | `alerts` | a shard has no leader in reach, and another node would not help | ready |
+//! | `alerts` | a replica has halted or a shard has no leader in reach, and another node would not help | ready |
 //!
 //! `Status::unready` has all but `alerts`, and `Status::waiting_for` has all five.
 
@@ -33,8 +33,8 @@ use flotilla_shard::{META, MemberState, NodeId, Placement, ShardId, SlotMap};
 
 use crate::Clients;
 use crate::status::{
-    CacheDatabase, CacheStatus, IndexBuildStatus, MoveStatus, NodeStatus, ReplicaStatus,
-    ShardStatus, Status,
+    CacheDatabase, CacheStatus, HaltStatus, IndexBuildStatus, MoveStatus, NodeStatus,
+    ReplicaStatus, ShardStatus, Status,
 };
 
 /// The default offset of a node's cluster port from its plain port.
@@ -265,9 +265,9 @@ impl Overview<'_> {
                     reasons
                         .push(format!("shard {shard}: its snapshot is being loaded, {percent} %"));
                 }
-                State::Halted => {
-                    reasons.push(format!("shard {}: the local replica has halted", replica.shard));
-                }
+                State::Halted if replica.shard == META => reasons.push(halt_line(replica)),
+                // The node serves the other shards, and forwards the commands of this one.
+                State::Halted => {}
             }
         }
         // The total over all shards comes first, but only if a replica that counts is loading.
@@ -311,12 +311,14 @@ impl Overview<'_> {
         self.shards.indexing.catalog().indexes().filter_map(status).collect()
     }
 
-    /// Returns the shards without a leader, a line each. They are no reason to send clients
-    /// elsewhere.
+    /// Returns the halted replicas of data shards and the shards without a leader, a line each.
+    /// They are no reason to send clients elsewhere.
     fn alerts(&self) -> Vec<String> {
         let shards = self.facts.members.placements().map(|(shard, _)| shard);
         let leaderless = shards.filter(|shard| self.leader_in_reach(*shard).is_none());
-        leaderless.map(|shard| format!("shard {shard}: no leader within reach")).collect()
+        let leaderless = leaderless.map(|shard| format!("shard {shard}: no leader within reach"));
+        let halted = self.shards.replicas.values().filter(|it| it.is_halted() && it.shard != META);
+        halted.map(halt_line).chain(leaderless).collect()
     }
 
     fn moves(&self) -> Vec<MoveStatus> {
@@ -356,6 +358,27 @@ impl Overview<'_> {
             })
             .collect()
     }
+}
+
+/// The line names no request, since it needs no login.
+fn halt_line(replica: &Replica) -> String {
+    let why = match &replica.halt {
+        Some(halt) if halt.is_of_entry() => format!(" at entry {}", halt.entry),
+        Some(halt) => format!(": {}", halt.text()),
+        None => String::new(),
+    };
+    format!("shard {}: the local replica has halted{why}", replica.shard)
+}
+
+/// Describes the fatal entry that has halted a replica, if one has.
+fn halt_status(replica: &Replica) -> Option<HaltStatus> {
+    let halt = replica.halt.as_ref().filter(|halt| halt.is_of_entry())?;
+    Some(HaltStatus {
+        entry: halt.entry,
+        reason: halt.text(),
+        request: replica.watch.request_of(halt).map(|request| request.to_string()),
+        applied_before: replica.watch.highest_applied(),
+    })
 }
 
 /// Returns all nodes of the cluster, ascending.
@@ -452,6 +475,7 @@ impl Overview<'_> {
             index_builds: self.index_builds(replica),
             lag: lag.collect(),
             survivable_losses: self.survivable_losses(replica, &raft),
+            halt: halt_status(replica),
         }
     }
 

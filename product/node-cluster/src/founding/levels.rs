@@ -1,11 +1,13 @@
 //! The parts of the node's persistent state that follow the feature level (P12): the minimum level
-//! of binaries, the cluster map, and two numbers that a start needs before it has loaded any shard.
+//! of binaries, the cluster map, the skips, and two numbers that a start needs before it has loaded
+//! any shard.
 //!
 //! Before the feature level rises, each disk durably records that it accepts no binary below the
 //! next level. From then on the node also refuses links with such binaries, whatever their disk. So
 //! no binary receives data in a format that it does not know. `feature_level.rs` drives these
 //! steps.
 
+use flotilla_node_base::skips::{LoggedRequest, Skip};
 use flotilla_node_io::transport::codec::{Hello, Levels};
 use flotilla_shard::{ClusterMap, FoundingRecord, OLDEST_SERVED_LEVEL};
 
@@ -73,6 +75,27 @@ impl Founding {
             self.state.index_bytes = bytes;
             self.log();
         }
+    }
+
+    /// Returns the stored skips, which may not be durable yet.
+    pub(crate) fn skips(&self) -> &[Skip] {
+        &self.state.skips
+    }
+
+    /// Returns the skips that the disk has.
+    pub(crate) fn durable_skips(&self) -> &[Skip] {
+        self.durable.as_ref().map_or(&[], |state| &state.skips)
+    }
+
+    /// Whether a request's skip is stored.
+    pub(crate) fn has_skip(&self, request: LoggedRequest) -> bool {
+        self.skips().iter().any(|skip| skip.request == request)
+    }
+
+    /// Stores a skip. The caller has made the disk reject the binaries that know none.
+    pub(crate) fn store_skip(&mut self, skip: Skip) {
+        self.state.skips.push(skip);
+        self.log();
     }
 
     /// Checks that the binaries at both ends of a link can be in one cluster. An error names the

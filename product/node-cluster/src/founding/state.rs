@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_node_base::boot::Boot;
 use flotilla_node_base::gate::Gate;
+use flotilla_node_base::skips::Skip;
 use flotilla_node_io::transport::codec::{Announced, DiskPosition, Seeds};
 use flotilla_raft::ReplicaId;
 use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, ShardId, StorageId};
@@ -94,6 +95,9 @@ pub struct NodeState {
     /// Whether the seeds have changed, and not all have answered with the new list since.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub(crate) has_new_seeds: bool,
+    /// The requests that operators have skipped (P13). A disk with one needs feature level 6.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skips: Vec<Skip>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
@@ -143,6 +147,7 @@ impl NodeState {
             index_bytes: 0,
             seeds: Seeds::default(),
             has_new_seeds: false,
+            skips: Vec::new(),
         }
     }
 

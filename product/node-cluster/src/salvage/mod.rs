@@ -22,9 +22,13 @@ mod tests;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flotilla_kv::Machine;
+use flotilla_node_base::crash_notes::CrashNotes;
+use flotilla_node_base::skips::{LoggedRequest, Skip};
 use flotilla_node_base::small_map::SmallMap;
+use flotilla_node_shards::replica::watch::Watch;
 use flotilla_raft::{Index, Recovered, ReplicaId, SnapshotMeta};
 use flotilla_shard::{
     ClusterId, ClusterMap, FEATURE_LEVEL, FoundingRecord, META, Membership, Settings, ShardId,
@@ -70,6 +74,9 @@ pub struct Salvage {
     map: ClusterMap,
     shards: BTreeMap<ShardId, SalvagedShard>,
     partial: Vec<PartialTransaction>,
+    /// The notes of the replays, and the requests that they skip.
+    notes: Arc<CrashNotes>,
+    skips: Vec<Skip>,
     /// The table of the last replay, which saves a cluster with one shard its second replay.
     last_table: Option<(ShardId, Machine)>,
 }
@@ -85,6 +92,8 @@ pub struct SalvagedShard {
     pub is_complete: bool,
     /// The damage that limits the table, a sentence each.
     pub damage: Vec<String>,
+    /// The skipped requests that the replay has left out.
+    pub skipped: Vec<LoggedRequest>,
     /// The number of entries at the table's end of which no log shows that they were acknowledged.
     pub unconfirmed_entries: usize,
     /// The number of entries at the log's end that are left out to keep transactions whole.
@@ -126,17 +135,31 @@ pub enum SalvageError {
 
 impl Salvage {
     /// Replays each shard and decides its transactions. With `may_cut_back`, logs lose their last
-    /// entries where that keeps all transactions whole.
+    /// entries where that keeps all transactions whole. The replays note each request in `notes`,
+    /// and leave out the `skipped` ones, like those that the nodes have skipped.
     pub fn new(
         directories: &[DataDirectory],
         files: &mut dyn SnapshotFiles,
         may_cut_back: bool,
+        skipped: &[LoggedRequest],
+        notes: Arc<CrashNotes>,
     ) -> Result<Self, SalvageError> {
         let (record, states) = founding_record(directories)?;
         let maps = states.iter().filter_map(NodeState::cluster_map);
         let map = maps.max_by_key(|map| map.version).ok_or(SalvageError::NoDirectory)?;
-        let mut salvage =
-            Self { record, map, shards: BTreeMap::new(), partial: Vec::new(), last_table: None };
+        // Any leader of these logs may have executed such a request.
+        let skip = |&request| Skip { request, term: u64::MAX, outdated_through: 0 };
+        let stored = states.iter().flat_map(|state| &state.skips).copied();
+        let skips = stored.chain(skipped.iter().map(skip)).collect();
+        let mut salvage = Self {
+            record,
+            map,
+            shards: BTreeMap::new(),
+            partial: Vec::new(),
+            notes,
+            skips,
+            last_table: None,
+        };
         let mut histories = SmallMap::default();
         for shard in (0..).map(ShardId) {
             // The meta shard's log may name more shards than the nodes' states.
@@ -179,7 +202,7 @@ impl Salvage {
         let mut table = match last.filter(|it| it.0 == shard && it.1.applied_index() == end.index.0)
         {
             Some((_, table)) => table,
-            None => Replayer { record: &self.record, shard, files }.replay(&found.route)?.table,
+            None => self.replayer(shard, files).replay(&found.route)?.table,
         };
         table.set_read_level(self.map.level);
         table.end_transactions(&found.commits);
@@ -208,6 +231,11 @@ impl Salvage {
         &self.partial
     }
 
+    fn replayer<'a>(&'a self, shard: ShardId, files: &'a mut dyn SnapshotFiles) -> Replayer<'a> {
+        let watch = Watch::of_all_requests(shard, Arc::clone(&self.notes), &self.skips);
+        Replayer { record: &self.record, shard, files, watch }
+    }
+
     /// The voters of a shard whose log names none. `None` if the cluster has no such shard.
     fn first_voters(&self, states: &[NodeState], shard: ShardId) -> Option<Vec<ReplicaId>> {
         if !self.record.replicas_of(shard).is_empty() {
@@ -230,9 +258,9 @@ impl Salvage {
     ) -> Option<ShardHistory> {
         // Frees the previous shard's table before the next one is built.
         self.last_table = None;
-        let mut replayer = Replayer { record: &self.record, shard, files };
+        let mut replayer = self.replayer(shard, files);
         let mut damage = Vec::new();
-        let Some((route, Replayed { table, history, start_clock_ms })) =
+        let Some((route, Replayed { table, history, start_clock_ms, skipped })) =
             replayer.replay_best(choice::routes(logs), &mut damage)
         else {
             let route = Route::empty(founders);
@@ -273,8 +301,15 @@ impl Salvage {
         }
         let directory = Some(route.directory);
         let voters = count(&configuration.voters);
-        let found =
-            SalvagedShard { directory, voters, is_complete, damage, route, ..Default::default() };
+        let found = SalvagedShard {
+            directory,
+            voters,
+            is_complete,
+            damage,
+            skipped,
+            route,
+            ..Default::default()
+        };
         self.shards.insert(shard, found);
         self.last_table = Some((shard, table));
         Some(history)

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::machine::TransactionHistory;
 use flotilla_kv::{Answers, EntryView, Machine, Origin, Restorer};
-use flotilla_node_shards::replica::{apply_entry, payload_of};
+use flotilla_node_base::skips::LoggedRequest;
+use flotilla_node_shards::replica::watch::Watch;
+use flotilla_node_shards::replica::{Fault, payload_of};
 use flotilla_raft::{Entry, Index};
 use flotilla_shard::{FoundingRecord, ShardId};
 
@@ -21,6 +23,7 @@ pub(super) struct Replayer<'a> {
     pub(super) record: &'a FoundingRecord,
     pub(super) shard: ShardId,
     pub(super) files: &'a mut dyn SnapshotFiles,
+    pub(super) watch: Watch,
 }
 
 /// The result of a replay.
@@ -29,6 +32,8 @@ pub(super) struct Replayed {
     pub(super) history: TransactionHistory,
     /// The shard's clock in the snapshot.
     pub(super) start_clock_ms: u64,
+    /// The skipped requests that the entries have refused.
+    pub(super) skipped: Vec<LoggedRequest>,
 }
 
 /// The reason why a route can't be replayed.
@@ -79,14 +84,29 @@ impl Replayer<'_> {
         let mut history = TransactionHistory::new(&table);
         let start_clock_ms = table.clock_ms();
         let mut answers = Answers::default();
+        let mut skipped = Vec::new();
         for entry in &route.entries {
-            if let Some(reason) = apply_entry(&mut table, entry, |_| false, &mut answers).failure {
-                return Err(Obstacle::Entry(entry.index, reason));
+            let (applied, refused) = self.watch.apply(&mut table, entry, |_| false, &mut answers);
+            if let Some(fault) = applied.failure {
+                return Err(Obstacle::Entry(entry.index, self.explain(fault)));
             }
+            let request = |key| LoggedRequest { shard: self.shard, entry: entry.index.0, key };
+            skipped.extend(refused.into_iter().map(request));
             history.note_entry(&table, payload_of(entry));
         }
+        self.watch.store_note();
         history.note_end(&table);
-        Ok(Replayed { table, history, start_clock_ms })
+        Ok(Replayed { table, history, start_clock_ms, skipped })
+    }
+
+    /// The message of a failed entry, with the way to keep the entries after it.
+    fn explain(&self, fault: Fault) -> String {
+        match (fault, self.watch.running_request()) {
+            (Fault::Panic(text), Some(request)) => {
+                format!("{text}; `--skip {request}` leaves out only the request that has failed")
+            }
+            (Fault::Panic(text) | Fault::PanicInTrial(text) | Fault::Diverged(text), _) => text,
+        }
     }
 
     /// The table at the route's snapshot. At index 0 that is the empty table of the founding.

@@ -189,7 +189,8 @@ impl Logs {
     }
 
     fn salvage_with(&mut self, directories: &[DataDirectory], may_cut_back: bool) -> Outcome {
-        let mut salvage = Salvage::new(directories, self, may_cut_back).expect("one cluster");
+        let mut salvage = Salvage::new(directories, self, may_cut_back, &[], Arc::default())
+            .expect("one cluster");
         let mut values = [3, 2, 1].map(|shard| {
             let (_, table) = salvage.table(ShardId(shard), self).expect("it was replayed before");
             assert!(!table.has_open_transactions());
@@ -396,7 +397,9 @@ fn directories_of_two_clusters_are_refused() {
     let (mut logs, mut other) = (Logs::new(), Logs::new());
     other.record.hash_seed += 1;
     let both = [logs.directory(1, [1; 3]), other.directory(2, [1; 3])];
-    let error = Salvage::new(&both, &mut logs, true).expect_err("they differ").to_string();
+    let error = Salvage::new(&both, &mut logs, true, &[], Arc::default())
+        .expect_err("they differ")
+        .to_string();
     assert!(
         error.starts_with("n1 belongs to cluster ") && error.contains(", but n2 to"),
         "{error}"

@@ -19,7 +19,7 @@ use flotilla_node_base::probe::{self, Step};
 use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_raft::{Entry, EntryKind, Index};
-use flotilla_shard::ShardId;
+use flotilla_shard::{META, ShardId};
 
 use super::{Replica, State};
 use crate::leader::trial::Trials;
@@ -32,13 +32,24 @@ const COPIED_BYTES_PER_BYTE: usize = 8;
 /// The number of entries prefetched together before they are applied.
 const LOOK_AHEAD: usize = 16;
 
-/// The reason why a replica halted.
+/// The end of a table that must not be used further.
 #[derive(Debug)]
-pub struct Halt {
-    /// The index of the entry that could not be applied.
+pub struct Failure {
+    /// The index of the entry that could not be applied; for a trial, of the last entry.
     pub index: Index,
-    /// The error message.
-    pub(crate) reason: String,
+    /// The error.
+    pub(crate) fault: Fault,
+}
+
+/// The cause of a [`Failure`], with its message.
+#[derive(Debug)]
+pub enum Fault {
+    /// The entry has panicked.
+    Panic(String),
+    /// The leader's trial of a script has panicked.
+    PanicInTrial(String),
+    /// The table's state hash differs from the one in the entry.
+    Diverged(String),
 }
 
 /// The result of applying one entry to a table.
@@ -55,27 +66,28 @@ pub struct Applied {
     /// The cost of a replay beyond the payload, in the same unit.
     replay_bytes: usize,
     /// The reason why the replica must halt, if any.
-    pub failure: Option<String>,
+    pub failure: Option<Fault>,
 }
 
 impl Replica {
     /// Applies committed entries until their cost, in bytes, exceeds `budget`, so that a long log
     /// does not stall the turn. Stops at a heavy entry, which is left for a job. Returns the last
     /// applied index, to be reported to Raft; `None` if nothing was applied. After an error the
-    /// replica has halted, and the caller must end its leadership.
+    /// replica has no table, and the caller must handle that (`root/halts.rs`).
     pub fn apply_some(
         &mut self,
         facts: &Facts,
         io: &Io,
         budget: &mut usize,
         replies: &mut Replies,
-    ) -> Result<Option<Index>, Halt> {
+    ) -> Result<Option<Index>, Failure> {
         let elements_max = facts.options.inline_elements_max(self.shard);
         let leads = self.lead.is_some();
         let recorded = self.recorded(facts, io);
         // The number of entries that are prefetched and not applied yet.
         let mut ahead = 0;
         let mut last = None;
+        let mut has_watched = false;
         while *budget > 0 && self.has_backlog() {
             if ahead == 0 {
                 self.look_ahead();
@@ -86,7 +98,11 @@ impl Replica {
             machine.record(recorded);
             // A broken entry is reported when it is applied.
             let is_heavy = || machine.is_heavy(payload_of(&entry), elements_max);
-            if catch_unwind(AssertUnwindSafe(is_heavy)).unwrap_or(false) {
+            let is_watched = self.watch.covers(&entry);
+            // Jobs apply one suspect at a time. The meta shard's table never leaves the event loop.
+            if (is_watched && self.shard != META && self.watch.is_suspect(&entry))
+                || catch_unwind(AssertUnwindSafe(is_heavy)).unwrap_or(false)
+            {
                 self.heavy_entry = Some(entry);
                 break;
             }
@@ -96,7 +112,12 @@ impl Replica {
             if is_tracked {
                 machine.record_changed_keys();
             }
-            let applied = apply_entry(machine, &entry, is_answered, &mut self.answers);
+            let applied = if is_watched {
+                has_watched = true;
+                self.watch.apply(machine, &entry, is_answered, &mut self.answers).0
+            } else {
+                apply_entry(machine, &entry, is_answered, &mut self.answers)
+            };
             let cost = applied.cost_bytes;
             self.record_applied(&entry, applied)?;
             self.queue_published(&entry, replies);
@@ -113,6 +134,9 @@ impl Replica {
             ahead -= 1;
             last = Some(entry.index);
         }
+        if has_watched {
+            self.watch.store_note();
+        }
         Ok(last)
     }
 
@@ -124,7 +148,7 @@ impl Replica {
         entry: &Entry,
         (applied, answers): (Applied, &Answers),
         replies: &mut Replies,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), Failure> {
         self.record_applied(entry, applied)?;
         self.queue_published(entry, replies);
         self.show_answers(answers);
@@ -160,16 +184,16 @@ impl Replica {
 
     /// Advances the applied index, and halts the replica if the entry has failed.
     #[inline]
-    fn record_applied(&mut self, entry: &Entry, applied: Applied) -> Result<(), Halt> {
+    fn record_applied(&mut self, entry: &Entry, applied: Applied) -> Result<(), Failure> {
         assert_eq!(entry.index, self.applied.next(), "entries are applied in order, without gaps");
         if applied.had_transactions {
             self.transaction_at = self.applied;
         }
         self.applied = entry.index;
         self.replay_work.add(applied.replay_bytes as u64);
-        if let Some(reason) = applied.failure {
+        if let Some(fault) = applied.failure {
             self.state = State::Halted;
-            return Err(Halt { index: entry.index, reason });
+            return Err(Failure { index: entry.index, fault });
         }
         if let Some(probe) = probe::installed()
             && let Some(table) = self.machine()
@@ -214,7 +238,7 @@ impl Replica {
 /// Applies one entry behind an unwind boundary (P13), and replaces `answers` with the outcomes for
 /// the origins that `is_answered` accepts. Charges the entry's cost to this thread.
 #[inline]
-pub fn apply_entry(
+pub(crate) fn apply_entry(
     machine: &mut Machine,
     entry: &Entry,
     is_answered: impl Fn(Origin) -> bool,
@@ -231,8 +255,8 @@ pub fn apply_entry(
     let apply = || machine.apply_for(entry.index.0, payload_of(entry), is_answered, answers);
     let failure = match catch_unwind(AssertUnwindSafe(apply)) {
         Ok(Ok(())) => None,
-        Ok(Err(diverged)) => Some(diverged.to_string()),
-        Err(panic) => Some(panic_text(panic.as_ref())),
+        Ok(Err(diverged)) => Some(Fault::Diverged(diverged.to_string())),
+        Err(panic) => Some(Fault::Panic(panic_text(panic.as_ref()))),
     };
     let expired = machine.expired() - expired_before;
     let evicted = machine.evicted() - evicted_before;

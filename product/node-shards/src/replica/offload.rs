@@ -21,7 +21,8 @@ use crate::disk_full::Shortage;
 use crate::indexing::update_in_job;
 use crate::leader::heavy_reads::HeavyReads;
 use crate::leader::trial::TrialRun;
-use crate::replica::{Applied, Halt, Replica, State, apply_entry};
+use crate::replica::watch::Watch;
+use crate::replica::{Applied, Failure, Fault, Replica, State};
 use crate::replies::Replies;
 use crate::searches::{HeavySearch, Scans};
 
@@ -46,7 +47,7 @@ pub struct TableJob {
 /// The work of a job. The options are empty until the job has run.
 #[derive(Debug)]
 enum Task {
-    Apply { entry: Entry, answers: Answers, applied: Option<Applied> },
+    Apply { entry: Entry, watch: Watch, answers: Answers, applied: Option<Applied> },
     Read(HeavyReads),
     Search(Box<HeavySearch>),
     Index,
@@ -55,10 +56,8 @@ enum Task {
 
 /// The result of a job, once its replica has the table back.
 pub(crate) enum JobResult {
-    /// The job has applied an entry: its index, or the reason why the replica has halted.
-    Applied(Result<Index, Halt>),
-    /// A trial has panicked, and the replica has halted.
-    Halted(Halt),
+    /// The job has applied an entry: its index. An error is the end of the table, also in a trial.
+    Applied(Result<Index, Failure>),
     Reads(HeavyReads),
     Search(Box<HeavySearch>),
     /// The replica has taken the whole result.
@@ -116,9 +115,9 @@ impl TableJob {
     /// Applies the entry, executes the reads, updates the indexes, or tries the script.
     pub fn run(&mut self) {
         match &mut self.task {
-            Task::Apply { entry, answers, applied } => {
+            Task::Apply { entry, watch, answers, applied } => {
                 // The job can't know who will need replies when it ends, so it keeps all.
-                *applied = Some(apply_entry(&mut self.machine, entry, |_| true, answers));
+                *applied = Some(watch.apply_in_job(&mut self.machine, entry, answers));
                 // Entries go before the indexes, so a series of heavy entries would starve them.
                 // Hence this job updates the indexes too.
                 if applied.as_ref().is_some_and(|applied| applied.failure.is_none()) {
@@ -234,7 +233,7 @@ impl Replica {
             away.deferred.into_iter().for_each(|change| self.state.change_table(change));
         }
         match task {
-            Task::Apply { entry, answers, applied } => {
+            Task::Apply { entry, answers, applied, .. } => {
                 let applied = applied.expect(HAS_RUN);
                 let done = self.finish_heavy_entry(facts, io, &entry, (applied, &answers), replies);
                 JobResult::Applied(done.map(|()| entry.index))
@@ -248,7 +247,8 @@ impl Replica {
                 }
                 Err(reason) => {
                     self.state = State::Halted;
-                    JobResult::Halted(Halt { index: self.applied, reason })
+                    let fault = Fault::PanicInTrial(reason);
+                    JobResult::Applied(Err(Failure { index: self.applied, fault }))
                 }
             },
             Task::Read(reads) => JobResult::Reads(reads),
@@ -290,7 +290,8 @@ impl Replica {
             return Some(Task::Read(reads));
         }
         if let Some(entry) = self.heavy_entry.take() {
-            return Some(Task::Apply { entry, answers: Answers::default(), applied: None });
+            let watch = self.watch.clone();
+            return Some(Task::Apply { entry, watch, answers: Answers::default(), applied: None });
         }
         if let Some(trial) = self.lead.as_mut().and_then(|lead| lead.trials.take_run()) {
             return Some(Task::Trial(trial, None));

@@ -4,13 +4,13 @@
 //! cluster map names the first voters of a shard that was added later. Those members count only
 //! until the shard has a snapshot, which has its own configuration.
 
-use flotilla_kv::Machine;
 use flotilla_node_base::event::Now;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
 use flotilla_raft::{Config, Configuration, Raft, Recovered, ReplicaId};
-use flotilla_shard::{FoundingRecord, META, ShardId};
+use flotilla_shard::{META, ShardId};
 
+use crate::replica::watch::Watch;
 use crate::replica::{Member, Replica, node_in};
 
 impl Replica {
@@ -18,12 +18,13 @@ impl Replica {
     pub(crate) fn start(
         facts: &Facts,
         io: &mut Io,
-        record: &FoundingRecord,
         (shard, id): (ShardId, ReplicaId),
         first_voters: &[u64],
         mut recovered: Recovered,
+        watch: Watch,
         now: Now,
     ) -> Self {
+        let record = facts.record.as_ref().expect("only a founded node has replicas");
         let added =
             first_voters.iter().copied().map(ReplicaId).filter_map(|replica| {
                 Some(Member { replica, node: node_in(replica)?, voter: true })
@@ -57,8 +58,6 @@ impl Replica {
         let preferred =
             members.iter().find(|it| it.voter && first.is_none_or(|node| *node == it.node));
         config.campaign_at_start = preferred.is_some_and(|member| member.replica == id);
-        let ranges = record.map.ranges_of(shard);
-        let machine = Machine::new(record.hash_seed, &ranges);
         let snapshot = recovered.snapshot.clone();
         // A data shard keeps only its share of applied entries in memory.
         if shard != META {
@@ -70,7 +69,7 @@ impl Replica {
         raft.enable_read_leases();
         // No learner becomes a voter before its node has reported that its table is loaded.
         raft.set_promotable(Some(Vec::new()));
-        let mut replica = Self::new(shard, id, members, raft, snapshot, machine, record.hash_seed);
+        let mut replica = Self::new(shard, id, members, raft, snapshot, record, watch);
         replica.tune(facts, io);
         replica
     }

@@ -41,9 +41,6 @@ impl Shards {
                 self.on_applied(facts, io, shard, applied.map(Some), &mut effects, now);
                 self.execute_effects(facts, io, shard, effects, now);
             }
-            JobResult::Halted(halt) => {
-                self.on_applied(facts, io, shard, Err(halt), &mut Vec::new(), now);
-            }
             JobResult::Reads(reads) => self.finish_reads(shard, reads),
             JobResult::Search(search) => {
                 if let Some(reads) =

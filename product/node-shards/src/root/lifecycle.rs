@@ -6,6 +6,8 @@
 //! Invariant: whenever a load ends, fails or becomes possible, the next waiting load begins. The
 //! node loads one snapshot at a time, so a missed call would leave a replica waiting for ever.
 
+use std::sync::Arc;
+
 use flotilla_kv::snapshot::DetachedPart;
 use flotilla_node_base::event::{Notice, Now, Output, ReadChunk};
 use flotilla_node_base::facts::Facts;
@@ -15,6 +17,7 @@ use flotilla_shard::ShardId;
 
 use crate::Shards;
 use crate::replica::Replica;
+use crate::replica::watch::Watch;
 
 impl Shards {
     /// Starts a replica with its recovered state. Only an added shard has `first_voters`.
@@ -26,14 +29,21 @@ impl Shards {
         (id, first_voters): (ReplicaId, &[u64]),
         now: Now,
     ) {
-        let Some(record) = facts.record.clone() else { return };
+        if facts.record.is_none() {
+            return;
+        }
         let recovered = self.dormant.take_state(&mut self.log_writes, shard);
+        let last = recovered.entries.last().map_or(recovered.snapshot.index, |entry| entry.index);
+        let watch = Watch::new(shard, Arc::clone(&self.crash_notes), &self.skips, last);
         let mut replica =
-            Replica::start(facts, io, &record, (shard, id), first_voters, recovered, now);
+            Replica::start(facts, io, (shard, id), first_voters, recovered, watch, now);
         replica.unapplied.warnings = self.peer_warnings.for_new_replica();
         self.replicas.insert(shard, replica);
         self.readiness.on_new_replica();
-        if self.dormant.take_stateless(shard) {
+        let mut effects = Vec::new();
+        let is_halted = self.halt_at_obstacle(facts, io, shard, &mut effects, now);
+        self.execute_effects(facts, io, shard, effects, now);
+        if self.dormant.take_stateless(shard) && !is_halted {
             self.lose_state(facts, io, shard, "its file can't be used", now);
         }
         if let Some(indexes) = self.dormant.take_holes(shard) {

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`raft_driver`] | the steps of the Raft cores, and their effects |
 //! | [`lifecycle`] | the start, load, repair and removal of a replica |
+//! | [`halts`] | the replicas that can't pass an entry |
 //! | [`peers`] | the messages, signals and announcements of other nodes |
 //! | [`requests`] | the writes, reads and blocked clients of the local leaders |
 //! | [`leadership`] | the known leaders, and the transfers of leadership |
@@ -17,6 +18,7 @@
 //! its replica up again.
 
 mod capacity;
+mod halts;
 mod jobs;
 mod leadership;
 mod lifecycle;

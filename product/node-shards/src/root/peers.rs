@@ -107,7 +107,7 @@ impl Shards {
         now: Now,
     ) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
-        if !replica.is_halted() && replica.node_of(signal.from) == Some(sender) {
+        if !replica.has_diverged() && replica.node_of(signal.from) == Some(sender) {
             let mut effects = self.effect_pool.pop().unwrap_or_default();
             replica.on_signal(io, signal, &mut effects, now.time);
             self.execute_effects(facts, io, shard, effects, now);

@@ -3,9 +3,9 @@
 //! A core does no IO. Its effects become the node's outputs here, in the order in which the core
 //! has emitted them. The effects of reporting an applied entry run after all earlier effects.
 //!
-//! Invariant: a halted replica gets no input, and its remaining effects are dropped (P13).
+//! Invariant: a diverged replica gets no input, and its remaining effects are dropped (P13).
 
-use flotilla_node_base::event::{Notice, Now, Output};
+use flotilla_node_base::event::{Now, Output};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
 use flotilla_raft::{Effect, Index, Input, Note, Refusal};
@@ -15,14 +15,14 @@ use crate::Shards;
 use crate::apply_budget::APPLIED_PER_TURN;
 use crate::disk_full::Shortage;
 use crate::leader::LeaderState;
-use crate::replica::Halt;
+use crate::replica::Failure;
 use crate::replicas::Flags;
 
 impl Shards {
     /// Passes one input to a Raft core and executes all resulting effects.
     pub fn step(&mut self, facts: &Facts, io: &mut Io, shard: ShardId, input: Input, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
-        if replica.is_halted() {
+        if replica.has_diverged() {
             return;
         }
         let mut effects = self.effect_pool.pop().unwrap_or_default();
@@ -61,7 +61,7 @@ impl Shards {
         now: Now,
     ) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
-        if replica.is_halted() {
+        if replica.has_diverged() {
             return;
         }
         match effect {
@@ -127,6 +127,7 @@ impl Shards {
             }
             Effect::Restore(meta) => {
                 replica.restore(facts, io, *meta, &mut self.replies);
+                self.halt_at_obstacle(facts, io, shard, more, now);
                 self.loading.load_next(facts, io, &mut self.replicas);
             }
             Effect::Note(note) => self.on_note(facts, io, shard, note, now),
@@ -154,14 +155,12 @@ impl Shards {
     }
 
     /// Reports the last `applied` index to the Raft core, which appends its effects to `more`.
-    /// After an error the replica has halted (P13): its leadership ends here, since its core gets
-    /// no further input.
     pub(super) fn on_applied(
         &mut self,
         facts: &Facts,
         io: &mut Io,
         shard: ShardId,
-        applied: Result<Option<Index>, Halt>,
+        applied: Result<Option<Index>, Failure>,
         more: &mut Vec<Effect>,
         now: Now,
     ) {
@@ -181,15 +180,7 @@ impl Shards {
                 }
             }
             Ok(None) => {}
-            Err(Halt { index, reason }) => {
-                if let Some(replica) = self.replicas.get_mut(shard)
-                    && let Some(lead) = replica.lead.take()
-                {
-                    lead.give_up(shard, &mut self.replies);
-                }
-                self.leaders.forget(shard, facts.me);
-                io.notice(Notice::Halted { shard, index, reason });
-            }
+            Err(failure) => self.on_failure(facts, io, shard, failure, more, now),
         }
     }
 

@@ -177,7 +177,9 @@ impl Shards {
     ) {
         let Some(replica) = self.replicas.get(shard) else { return };
         let Snapshots { sender, creator, .. } = &mut self.snapshots;
-        if !sender.begin(io, replica, creator, to, term, now.time) {
+        if replica.has_outdated_snapshot()
+            || !sender.begin(io, replica, creator, to, term, now.time)
+        {
             self.step(facts, io, shard, Input::SnapshotSent { to, delivered: None }, now);
         }
     }

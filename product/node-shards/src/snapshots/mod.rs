@@ -147,6 +147,17 @@ impl Snapshots {
         self.sender.close_all(io, shard);
     }
 
+    /// Aborts the snapshot of a shard's own table, unless its file is being finished.
+    pub(super) fn abort_own(&mut self, io: &mut Io, shard: ShardId) {
+        self.creator.abort(io, shard);
+    }
+
+    /// The index of the shard's snapshot that can't be aborted any more, if there is one.
+    pub(super) fn finishing_index(&self, shard: ShardId) -> Option<Index> {
+        let own = self.creator.meta_of(shard).filter(|_| self.creator.is_finishing(shard));
+        own.or(self.receiver.finishing(shard)).map(|meta| meta.index)
+    }
+
     /// Whether the node writes a snapshot file of this shard.
     pub(super) fn has_open_file(&self, shard: ShardId) -> bool {
         self.creator.meta_of(shard).is_some() || self.receiver.has_file(shard)

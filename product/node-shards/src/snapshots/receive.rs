@@ -66,7 +66,7 @@ impl Receiver {
         // former one of this node.
         let replica = replicas.get(packet.shard).filter(|replica| {
             let theirs = replica.node_of(packet.from_replica) == Some(node);
-            theirs && packet.to_replica == replica.id && !replica.is_halted()
+            theirs && packet.to_replica == replica.id && !replica.has_diverged()
         });
         let Some(replica) = replica else { return Some((number, SnapshotOutcome::Refused)) };
         // An older snapshot must not replace a newer state. `Durable` lets the sender go on with
@@ -236,7 +236,7 @@ impl Receiver {
     }
 
     /// Aborts a shard's incoming snapshot, unless its file is being finished.
-    pub(super) fn abort_unless_finishing(&mut self, io: &mut Io, shard: ShardId) {
+    pub(crate) fn abort_unless_finishing(&mut self, io: &mut Io, shard: ShardId) {
         if self.receiving.get(&shard).is_some_and(|it| !it.finishing) {
             self.abort(io, shard);
         }
@@ -264,6 +264,11 @@ impl Receiver {
     /// Whether the node has a part of a snapshot of this shard, with or without a connection.
     pub fn has_file(&self, shard: ShardId) -> bool {
         self.receiving.contains_key(&shard)
+    }
+
+    /// The snapshot of a shard that has arrived, and whose file is being finished.
+    pub(super) fn finishing(&self, shard: ShardId) -> Option<&SnapshotMeta> {
+        self.receiving.get(&shard).filter(|it| it.finishing).map(|it| &it.meta)
     }
 
     /// Whether a snapshot of this shard is arriving over an open connection.

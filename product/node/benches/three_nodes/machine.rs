@@ -59,6 +59,7 @@ impl Machine {
             cluster_port: 0,
             http_port: 0,
             durable: Durability::Yes,
+            crash_notes: std::sync::Arc::default(),
             options,
         };
         Self {

@@ -62,6 +62,7 @@ pub(crate) fn first_boot(shards: usize, known_level: u8) -> Boot {
         cluster_port: 0,
         http_port: 0,
         durable: Durability::Yes,
+        crash_notes: std::sync::Arc::default(),
         options: Options { snapshot_log_bytes: 1 << 20, known_level, ..Options::default() },
     }
 }

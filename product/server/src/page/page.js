@@ -18,7 +18,8 @@
  * @typedef {{state: keyof typeof VERDICTS, findings: Finding[], tolerance: ?{lines: string[]}, nodes: NodeHealth[],
  *   shards: ShardHealth[]}} Health
  * @typedef {{shard: number, from: number[], to: number[]}} ReplicaMove
- * @typedef {{me: number, cluster: string, health: Health, waiting_for: string[],
+ * @typedef {{shard: number, halt?: {reason: string}}} Replica
+ * @typedef {{me: number, cluster: string, health: Health, waiting_for: string[], replicas: Replica[],
  *   nodes: Member[], shards: Shard[], moves: ReplicaMove[]}} Status
  * @typedef {{from: number, to: number, slots: Slots[]}} KeyMove
  * @typedef {{name: string, shard: ?number, members: string[]}} Group
@@ -101,10 +102,11 @@ const showVerdict = (state, verdict, losses, reasons) => {
 };
 
 /** @param {Status} status */
-function showHealth({ health: { state, findings, tolerance }, waiting_for }) {
+function showHealth({ health: { state, findings, tolerance }, waiting_for, replicas }) {
   const lines = tolerance?.lines ?? ["the failures that the cluster would survive are unknown"];
   const losses = lines.map((line) => `${line[0].toUpperCase()}${line.slice(1)}.`).join(" ");
-  showVerdict(state, VERDICTS[state], losses, [...findings.map((it) => it.text), ...waiting_for]);
+  const halts = replicas.flatMap(({ shard, halt }) => (halt ? [`shard ${shard}: ${halt.reason}`] : []));
+  showVerdict(state, VERDICTS[state], losses, [...findings.map((it) => it.text), ...waiting_for, ...halts]);
 }
 
 /** The point at a share of a full turn. @type {(radius: number, turn: number) => number[]} */

@@ -63,9 +63,14 @@ impl Folder {
         &self.path
     }
 
+    /// The path of a temporary file of the backup in `directory`.
+    pub(crate) fn temporary(directory: &Path, name: &str) -> PathBuf {
+        directory.join(part(name))
+    }
+
     /// Creates a temporary file, which `keep` later adds to the backup.
     pub(crate) fn create(&self, name: &str) -> anyhow::Result<File> {
-        let path = self.path.join(part(name));
+        let path = Self::temporary(&self.path, name);
         File::create(&path).with_context(|| format!("can't create {}", path.display()))
     }
 

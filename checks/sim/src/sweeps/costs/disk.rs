@@ -117,6 +117,7 @@ impl Disk {
             cluster_port: 0,
             http_port: 0,
             durable: Durability::Yes,
+            crash_notes: std::sync::Arc::default(),
             options: Options::default(),
         }
     }

@@ -278,6 +278,7 @@ fn shard(id: u32, ranges: &[(u16, u16)], voters: [u32; 3], leader: u32) -> Shard
 
 fn replica(shard: u32, role: &str, applied: u64, keys: u64) -> ReplicaStatus {
     ReplicaStatus {
+        halt: None,
         shard,
         id: 7,
         damaged: 0,

@@ -210,7 +210,7 @@ pub fn packets(input: &[u8]) {
             control(body);
             return pulses(body);
         }
-        PacketKind::Challenge | PacketKind::Options => return,
+        PacketKind::Challenge | PacketKind::Options | PacketKind::Skips => return,
         PacketKind::Announcement => {
             Announcement::decode(body).map(|announcement| announcement.encode(&mut again))
         }

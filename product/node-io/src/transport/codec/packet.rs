@@ -52,6 +52,8 @@ pub enum PacketKind {
     Options = 17,
     /// The regular messages of [`super::pulse`], any number.
     Pulse = 20,
+    /// The requests that operators have skipped.
+    Skips = 21,
 }
 
 impl PacketKind {
@@ -76,6 +78,7 @@ impl PacketKind {
             16 => Self::Tracking,
             17 => Self::Options,
             20 => Self::Pulse,
+            21 => Self::Skips,
             _ => return None,
         };
         Some(kind)

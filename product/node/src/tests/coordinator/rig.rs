@@ -52,7 +52,7 @@ impl Rig {
             facts,
             io,
             requests,
-            shards: Shards::new(boot, false, writes, now),
+            shards: Shards::new(boot, false, writes, Vec::new(), now),
             answers: Vec::new(),
         }
     }

@@ -8,6 +8,7 @@
 //! (`warnings.rs`). Only one shard's table is in memory at a time.
 
 mod directories;
+mod last_request;
 mod warnings;
 
 use std::io::Write as _;
@@ -39,11 +40,19 @@ pub(super) fn copy(
     let began_ms = wall_ms();
     let (mut directories, logs) = Directories::read(&backup.from_data, progress)?;
     directories.check_outside(to)?;
+    let (folder, notes) = last_request::begin(to, &backup.skip)?;
     progress.say("replaying the logs");
-    let mut salvage = Salvage::new(&logs, &mut directories, !backup.keep_all_writes)?;
+    let may_cut_back = !backup.keep_all_writes;
+    let mut salvage = Salvage::new(&logs, &mut directories, may_cut_back, &backup.skip, notes)?;
     // The logs' memory is needed for the tables.
     drop(logs);
-    let folder = Folder::begin(to)?;
+    for request in &backup.skip {
+        ensure!(
+            salvage.shards().get(&request.shard).is_some_and(|it| it.skipped.contains(request)),
+            "the replay has met no request {request} that it can skip: check the id, and leave out \
+             the directories whose snapshots include that entry"
+        );
+    }
     let cluster = salvage.record().cluster_id().to_string();
     let seed = salvage.record().hash_seed;
     let mut manifest = Manifest::new(&cluster, &random_id()?, seed, began_ms);
@@ -80,6 +89,7 @@ pub(super) fn copy(
         users::keep_if_any(&folder, &mut manifest)?;
         users::add_functions(&table, &mut manifest)?;
     }
+    last_request::end(&folder)?;
     // The logs may end on different sides of a move of keys. Only then does a restore need the
     // owners.
     let outdated = owners.outdated(manifest.shards.iter().map(|copy| copy.shard));

@@ -19,6 +19,7 @@ const KEYS_PER_LINE: usize = 8;
 pub(super) fn of_shard(found: &SalvagedShard, copy: &ShardCopy, owns_keys: bool) -> Vec<String> {
     let is_meta = copy.shard == META.0;
     let mut lines = found.damage.clone();
+    lines.extend(found.skipped.iter().map(|request| format!("request {request} is skipped")));
     if found.directory.is_none() {
         let lost = if is_meta { "users and functions" } else { "all keys of its slots" };
         lines.push(format!(
