@@ -111,3 +111,9 @@ const _: () = assert!(VALUE_BYTES_MAX < BORROWED_BYTES_MAX);
 
 // No shard has dropped a watch that the node still trusts.
 const _: () = assert!(WATCH_AGE_MAX_MICROS < WATCH_LIFETIME_MS * 1_000);
+
+/// Requests that `flotilla skip` skips in a cluster's life.
+///
+/// The command fails, and `backup --from-data --skip` still works. Every node keeps each skip for
+/// good.
+pub const SKIPS_MAX: usize = 256;

@@ -13,6 +13,7 @@ use flotilla_kv::Args;
 use flotilla_node_base::crash_notes::Halt;
 use flotilla_node_base::event::{Notice, Now};
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::limits::SKIPS_MAX;
 use flotilla_node_base::skips::{LoggedRequest, Skip};
 use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::PacketKind;
@@ -25,8 +26,6 @@ use crate::requests::lowercase_words;
 
 /// The first feature level whose programs know skips.
 pub const SKIPS_LEVEL: u8 = 6;
-/// A cluster takes this many skips in its life.
-const SKIPS_MAX: usize = 256;
 
 const USAGE: &str = "usage: FLOTILLA CHANGE RETRY shard | SKIP request term | DRYRUN SKIP request";
 

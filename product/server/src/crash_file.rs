@@ -20,6 +20,7 @@ use flotilla_shard::ShardId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::process_setup::make_private;
 use crate::text_log::{Level, log_line};
 
 const NAME: &str = "crash-notes";
@@ -81,7 +82,8 @@ impl CrashFile {
 
     /// Replaces the file by the notes of this process.
     pub(crate) fn begin(&self, notes: &CrashNotes) {
-        match File::create(&self.path) {
+        // The notes name keys, and a copy of a directory may be readable by everybody.
+        match File::create(&self.path).and_then(|file| make_private(&self.path).map(|()| file)) {
             Ok(file) => _ = self.file.set(file),
             Err(error) => self.warn(&error),
         }

@@ -186,8 +186,8 @@ impl Cluster {
             Ok(Done::Appended(shard)) => Some(Incoming::SnapshotAppended { shard }),
             Ok(Done::Stored(stored)) => {
                 let (shard, index) = (stored.file.shard, stored.file.meta.index);
-                // A node that has applied less has received the snapshot from a leader. But a halted
-                // replica may have begun its own snapshot before it has dropped its table.
+                // A node that has applied less has received the snapshot from a leader. But a
+                // halted replica may have begun its own snapshot before it has dropped its table.
                 let receives = process.node.receives_snapshot(shard);
                 let mut replicas = process.node.inspect().filter(|it| it.shard == shard);
                 if replicas.any(|it| it.applied < index && (receives || !it.halted)) {
