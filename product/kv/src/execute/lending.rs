@@ -226,14 +226,27 @@ pub(crate) fn is_too_large(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> 
         && sizes_above_limit(keyspace, args, now_ms).is_some()
 }
 
+/// The size of the values that a command lends, apart from small ones; 0 for other commands.
+pub(crate) fn lent_bytes(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> u64 {
+    if entry_of(args).is_none_or(|spec| spec.role != Role::Lend) {
+        return 0;
+    }
+    let bytes = sizes(keyspace, args, now_ms).sum();
+    if Some(bytes) > number(args, 2) { 0 } else { bytes }
+}
+
 /// The sizes for [`Loan::TooLarge`]; `None` if the shard lends the values.
 fn sizes_above_limit(keyspace: &Keyspace, lend: Args<'_>, now_ms: u64) -> Option<Vec<u64>> {
-    let size_of = |key| {
+    let sizes = sizes(keyspace, lend, now_ms);
+    (sizes.clone().sum::<u64>() > number(lend, 2)?).then(|| sizes.collect())
+}
+
+/// The size of each value that a loan names; 0 for a small one.
+fn sizes(keyspace: &Keyspace, lend: Args<'_>, now_ms: u64) -> impl Iterator<Item = u64> + Clone {
+    lend.iter().skip(KEYS_AT).map(move |key| {
         let entry = keyspace.find(keyspace.table(slot_of(key), lend.database()), key, now_ms);
         entry.map(|it| it.value.bytes()).filter(|it| *it > SMALL_VALUE_BYTES_MAX).unwrap_or(0)
-    };
-    let sizes = lend.iter().skip(KEYS_AT).map(size_of);
-    (sizes.clone().sum::<u64>() > number(lend, 2)?).then(|| sizes.collect())
+    })
 }
 
 /// `FLOTILLA compute_ro input key [key ...]`: reads in a temporary keyspace, which shares the large

@@ -246,7 +246,7 @@ impl Execution<'_> {
             }
             self.try_scripts(group, request, sender, sink);
         } else if let Some(hold) = Hold::of(group[0].args) {
-            match self.rehearse(group) {
+            match self.meter_prepare(group) {
                 Verdict::Fits => self.hold(group, hold, request, sink),
                 Verdict::Waits => self.defer_for_memory(group, request, sender, sink),
                 Verdict::Refused => self.refuse_for_memory(group, sink),

@@ -6,6 +6,7 @@
 //! | a lone command | its reservations, which precede its first change |
 //! | a transaction in one shard | the undo log |
 //! | a transaction with a flush, a watch or several shards | a dry run before the real one |
+//! | a loan of values to a call in another shard | the sizes of those values |
 //!
 //! The undo log covers neither the steps of two-phase commit nor a flush that drops whole tables.
 //! After the dry run, such a group has no limit: a prepared transaction must be able to commit.
@@ -18,6 +19,7 @@
 
 use std::mem;
 
+use crate::execute::lending::lent_bytes;
 use flotilla_resp::encode;
 use smallvec::SmallVec;
 
@@ -124,9 +126,21 @@ impl Execution<'_> {
         verdict
     }
 
+    /// Meters a prepare, which either lends values or has the commands of a transaction.
+    pub(super) fn meter_prepare(&mut self, group: &Group<'_>) -> Verdict {
+        let lent = |it: &ChunkCommand<'_>| lent_bytes(&self.state.keyspace, it.args, self.clock_ms);
+        let bytes: u64 = group.iter().map(lent).sum();
+        if bytes == 0 {
+            return self.rehearse(group);
+        }
+        self.state.begin_request(argument_bytes(group));
+        self.state.context.meter.add_reply(bytes as usize);
+        self.state.end_request()
+    }
+
     /// Meters the clients' commands of a group in a dry run. If a prepare fits, the memory of its
     /// commit stays reserved.
-    pub(super) fn rehearse(&mut self, group: &Group<'_>) -> Verdict {
+    fn rehearse(&mut self, group: &Group<'_>) -> Verdict {
         if !self.is_metered(group) {
             return Verdict::Fits;
         }

@@ -105,6 +105,10 @@ impl HeavyReads {
                 count_work(&mut work, || with_read_limit(left_bytes, read))
             };
             charge((reply.len() + work) as u64 * WORK_PER_BYTE);
+            // An error has replaced a long reply, whose buffer no limit would count.
+            if reply.starts_with(b"-") {
+                reply.shrink_to_fit();
+            }
             bytes += reply.len();
             self.results.push((outcome, reply));
         }

@@ -1,12 +1,16 @@
 //! Nodes with little memory: what needs more is refused, everything else goes on, and nobody is
 //! killed.
 
+use std::thread;
+
 use flotilla_resp::Value;
 
 use crate::support::{Cluster, Resident, Wire, status, wait_for};
 
 /// The memory limit of each node, in bytes.
 const MEMORY: u64 = 96 << 20;
+/// A limit of which three quarters are quickly filled, also without optimization.
+const SMALL_MEMORY: u64 = 48 << 20;
 /// A value of the test, bytes.
 const VALUE: usize = 10_000;
 
@@ -18,6 +22,24 @@ fn set(wire: &mut Wire, key: usize, value: &[u8]) -> Result<(), String> {
 /// Returns the resident memory of a node's process, in bytes.
 fn resident(nodes: &Cluster, node: usize) -> u64 {
     Resident::of(nodes.process_id(node)).expect("the node lives").now
+}
+
+#[test]
+fn only_one_of_three_shards_takes_the_free_memory() {
+    let mut nodes = Cluster::of_run(3);
+    nodes.set_flag("--max-memory", SMALL_MEMORY);
+    nodes.start_all();
+    // These keys lie in different shards, and the memory has room for one such bitmap.
+    let last_bit = 8 * SMALL_MEMORY / 4 * 3;
+    let replies = thread::scope(|scope| {
+        let clients = [(1, "a"), (2, "b"), (3, "c")].map(|(node, key)| {
+            let mut wire = nodes.wire(node);
+            scope.spawn(move || wire.say(&format!("SETBIT {key} {last_bit} 1")))
+        });
+        clients.map(|client| client.join().expect("the node answers"))
+    });
+    let refusals = replies.iter().filter(|reply| reply.starts_with("OOM ")).count();
+    assert_eq!((refusals, &nodes.wire(1).say("DBSIZE")[..]), (2, "1"), "{replies:?}");
 }
 
 #[test]

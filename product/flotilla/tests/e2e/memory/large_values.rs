@@ -126,6 +126,6 @@ fn large_value_needs_room_for_its_copies() {
     let refusal = set(12);
     assert!(refusal.as_error().is_some_and(|it| it.contains("memory")), "{refusal:?}");
     assert_eq!(nodes.wire(1).say("STRLEN a"), (32 * MIB).to_string());
-    assert!(nodes.wire(1).say(&format!("SETBIT b {LAST_BIT} 1")).starts_with("OOM "));
+    assert!(nodes.wire(1).say(&format!("SETBIT b {} 1", 2 * LAST_BIT)).starts_with("OOM "));
     assert_limit_held(&mut nodes, "a large value");
 }

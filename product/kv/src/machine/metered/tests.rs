@@ -1,8 +1,8 @@
 use flotilla_shard::{SLOTS, ShardId, Slot, slot_of};
 
 use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Grant, Origin, WHOLE_SHARD};
-use crate::execute::compound;
 use crate::execute::transaction_commands::{Finish, Hold, Locking};
+use crate::execute::{compound, lending};
 use crate::scripts::{ScriptCall, ScriptSetting};
 use crate::{Answers, ArgsBuf, Machine, TABLE_VERSION, TransactionId, WatchCheck};
 
@@ -145,6 +145,13 @@ fn prepare_reserves_memory_for_a_commit_without_a_limit() {
     assert!(shard.machine.key_count() == 0 && shard.machine.memory() >= 2_000_000);
     shard.send(&[Finish { id: ID, is_committed: true, results: None }.encode()], false);
     assert!(shard.machine.key_count() == 1 && shard.machine.memory() < 3 * MIB);
+}
+
+#[test]
+fn loan_needs_memory_for_its_reply() {
+    let mut shard = Shard::new(3 * MIB);
+    shard.pipeline(&["SETRANGE a 1999999 x"]);
+    shard.refuses(&[hold(), lending::request(0, u64::MAX, [&b"a"[..]].into_iter())]);
 }
 
 #[test]
