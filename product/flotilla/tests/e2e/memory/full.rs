@@ -26,7 +26,7 @@ fn resident(nodes: &Cluster, node: usize) -> u64 {
 
 #[test]
 fn only_one_of_three_shards_takes_the_free_memory() {
-    let mut nodes = Cluster::of_run(3);
+    let mut nodes = Cluster::of_shards(3, 3);
     nodes.set_flag("--max-memory", SMALL_MEMORY);
     nodes.start_all();
     // These keys lie in different shards, and the memory has room for one such bitmap.
