@@ -125,8 +125,8 @@ impl Grants {
     }
 }
 
-/// The memory of a script's trial; `None` for no limit. A trial may never end, so it takes no token,
-/// and gets its shard's even part.
+/// The memory of a script's trial; `None` for no limit. A trial may never end, so it takes no
+/// token, and gets its shard's even part.
 pub(crate) fn trial_bytes(facts: &Facts, io: &Io, shard: ShardId) -> Option<u64> {
     Some(spare_bytes(facts, io, shard, facts.last_now.time)? / shard_count(facts))
 }
