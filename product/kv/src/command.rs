@@ -195,6 +195,8 @@ pub enum Cost {
     Count,
     /// The number of elements in the values of its keys.
     Values,
+    /// Like `Values`, for a command that shares the pieces of a long string and reads none.
+    Copy,
     /// The length of a serialized value among the arguments.
     Payload,
     /// The values of the keys that a script declares.

@@ -31,7 +31,7 @@ use crate::limits::STRING_BYTES_MAX;
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
-use crate::values::{Kind, Value, json};
+use crate::values::{Kind, Large, Value, json};
 
 /// The work of one argument of a pack. Two arguments are a whole command, which the prepare of a
 /// transaction also executes and undoes.
@@ -133,12 +133,12 @@ impl Machine {
             // A command that stores a result may give one key the elements of another.
             let size =
                 |key| self.elements_in(args, [key].into_iter()) + growth.get(key).unwrap_or(&0);
-            let stores = spec.cost == Cost::Values && !spec.has_one_key();
+            let stores = matches!(spec.cost, Cost::Values | Cost::Copy) && !spec.has_one_key();
             let stored = if stores { keys().map(size).max().unwrap_or(0) } else { 0 };
             let added = match spec.cost {
                 Cost::Paths => args.bytes().len() / json::ELEMENT_BYTES,
                 Cost::Payload => args.bytes().len() / ELEMENT_BYTES,
-                Cost::Values => 0,
+                Cost::Values | Cost::Copy => 0,
                 // Each argument after the name and the key may be an element.
                 _ => args.len().saturating_sub(2),
             };
@@ -150,7 +150,7 @@ impl Machine {
         }
         match spec.cost {
             Cost::Paths if grown > 0 => estimate::of_whole_documents(spec, args, grown),
-            Cost::Values => grown,
+            Cost::Values | Cost::Copy => grown,
             _ if spec.role == Role::StreamRead => grown,
             _ => 0,
         }
@@ -183,6 +183,13 @@ impl Machine {
                     values() + args.len() * PACKED_ARGUMENT_ELEMENTS + further
                 }
                 Cost::Values => values() + self.cost_by_options(spec, args).unwrap_or(0),
+                Cost::Copy => {
+                    let keys = spec.keys(args).into_iter().flatten().map(|(_, key)| key);
+                    let is_shared = |key| {
+                        matches!(self.value_at(args, key), Some(Value::Large(Large::String(_))))
+                    };
+                    self.elements_in(args, keys.filter(|&key| !is_shared(key)))
+                }
                 Cost::Paths => {
                     estimate::of_command(spec, args, &self.state.keyspace, self.clock_ms)
                 }
@@ -234,10 +241,7 @@ impl Machine {
 
     /// The work on a large collection that a command has only with certain arguments.
     fn cost_by_options(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
-        let value_at = |key: &[u8]| {
-            let at = self.state.keyspace.table(slot_of(key), args.database());
-            self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value)
-        };
+        let value_at = |key: &[u8]| self.value_at(args, key);
         if matches!(spec.role, Role::StreamRead | Role::GroupRead) {
             return reading::work(args, value_at);
         }
@@ -249,22 +253,25 @@ impl Machine {
     /// The number of elements in the large collections, JSON documents and strings at these keys. A
     /// packed collection is small, and counts as nothing.
     fn elements_in<'a>(&self, args: Args<'_>, keys: impl Iterator<Item = &'a [u8]>) -> usize {
-        let elements = |key| {
-            let at = self.state.keyspace.table(slot_of(key), args.database());
-            match self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value) {
-                Some(Value::Large(large)) => large.elements(),
-                Some(Value::Packed(Kind::Json, text)) => text.len() / json::ELEMENT_BYTES,
-                Some(Value::String(text)) => text.len() / BYTES_PER_ELEMENT,
-                _ => 0,
-            }
+        let elements = |key| match self.value_at(args, key) {
+            Some(Value::Large(large)) => large.elements(),
+            Some(Value::Packed(Kind::Json, text)) => text.len() / json::ELEMENT_BYTES,
+            Some(Value::String(text)) => text.len() / BYTES_PER_ELEMENT,
+            _ => 0,
         };
         keys.map(elements).sum()
+    }
+
+    /// The value of a key in the command's database.
+    fn value_at(&self, args: Args<'_>, key: &[u8]) -> Option<Value<'_>> {
+        let at = self.state.keyspace.table(slot_of(key), args.database());
+        self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value)
     }
 }
 
 /// Whether a command may go through the whole collections or documents at its keys.
 fn scans_values(spec: &Spec) -> bool {
-    matches!(spec.cost, Cost::Values | Cost::Paths) || spec.role == Role::StreamRead
+    matches!(spec.cost, Cost::Values | Cost::Copy | Cost::Paths) || spec.role == Role::StreamRead
 }
 
 /// Whether a command is a flush whose effects name each key.
@@ -505,7 +512,8 @@ mod tests {
         assert!(is_heavy("SETRANGE {k}new 999999 x") && is_heavy("SETBIT k 16000000 1"));
         assert!(!is_heavy("SETRANGE k 999999 y"), "the string has that length");
         assert!(is_heavy("MOVE k 1") && !is_heavy("MOVE {k}new 1"));
-        assert!(!is_heavy("MOVE {k}pieces 1"));
+        assert!(is_heavy("RENAME k {k}new"));
+        assert!(!is_heavy("MOVE {k}pieces 1") && !is_heavy("RENAME {k}pieces {k}new"));
 
         let mut pack = compound::begin(true, 0);
         compound::add(&mut pack, b"new", command("SETRANGE new 99999999 x").as_args());
