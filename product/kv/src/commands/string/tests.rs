@@ -261,7 +261,9 @@ fn only_scans_and_long_replies_count_as_work_and_leave_the_event_loop() {
     for line in scans.split(';') {
         assert_eq!(run_within(machine, &words_of(line), 1_000), None, "{line}");
     }
-    let others = "SETBIT k 9 1;APPEND k x;GETRANGE k 9 99;BITCOUNT k 9 99;INCR k;COPY k {k}2;\
+    // A copy reserves the memory of the whole string, which counts against a lowered limit.
+    run(machine, "COPY k {k}2");
+    let others = "SETBIT k 9 1;APPEND k x;GETRANGE k 9 99;BITCOUNT k 9 99;INCR k;\
         RENAME k {k}3;SET {k}2 x;DEL {k}3";
     for line in others.split(';') {
         take_work();
