@@ -237,7 +237,9 @@ impl SnapshotView {
         let unneeded = self.cow_entries.extract_if(.., |at, _| slots.contains(at.0.slot()));
         let unneeded: CowEntries = unneeded.collect();
         self.cow_bytes -= unneeded.values().flatten().map(CowEntry::bytes).sum::<usize>();
-        unneeded.keys().for_each(|place| self.replaced.release(place));
+        for place in unneeded.keys() {
+            self.replaced.release(place);
+        }
         free_queue.push_cow_entries(unneeded);
         // The writer begins at slot 0, and only `next_table` skips excluded slots.
         if slots.contains(Slot(0)) {

@@ -68,7 +68,7 @@ impl<'a> Encoder<'a> {
     pub fn push(&mut self, piece: Piece<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
         match piece {
             Piece::Text(text) if self.command == b"SET" => {
-                self.push_string(StringView::Flat(text), emit)
+                self.push_string(StringView::Flat(text), emit);
             }
             Piece::Text(text) if self.command == b"JSON.SET" => {
                 self.push_entry(&[b"$", text], emit);
