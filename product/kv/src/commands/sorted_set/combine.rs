@@ -459,7 +459,7 @@ pub(crate) fn zdiffstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
 /// Replaces the first key with the result of an operation, and replies with its size.
 fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut members = Combined::new(&*call, call.args, 2, operation)?.members;
-    reserve_members(members.iter().map(|it| it.member()))?;
+    reserve_members(members.iter().map(ScoredMember::member))?;
     let set = SortedSetEdit::from_members(call.state.keyspace.hasher(), &mut members);
     encode::integer(out, set.view().len() as i64);
     call.store(call.arg(1), set);

@@ -56,7 +56,9 @@ impl Shard {
         let bytes = if is_final { self.spare_bytes } else { 0 };
         let mut entry = EntryWriter::new(TABLE_VERSION, 1, None);
         entry.set_grant(Grant { table_bytes_max: self.machine.bytes() + bytes, is_final });
-        batch.into_iter().for_each(|batch| entry.push_chunk(batch));
+        if let Some(batch) = batch {
+            entry.push_chunk(batch);
+        }
         let index = self.machine.applied_index() + 1;
         self.machine.apply(index, &entry.finish(), answers).expect("no checkpoint is named");
     }
