@@ -173,7 +173,7 @@ impl<'a> QueryEvaluation<'a> {
             let matches = self.select(&query.filter, &set_of(run, &index.live))?;
             match statistics {
                 Some(statistics) => {
-                    self.stream_with_scores(stream, &matches, search, statistics)?
+                    self.stream_with_scores(stream, &matches, search, statistics)?;
                 }
                 None => matches.iter().try_for_each(|id| self.offer(stream, id, 0.0))?,
             }
