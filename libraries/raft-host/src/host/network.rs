@@ -13,7 +13,7 @@
 use flotilla_raft::{Body, EntryKind, Input, Message, Recovered, ReplicaId};
 
 use super::identity::{Binding, Group};
-use super::packet::{Hello, Packet, Progress};
+use super::packet::{Hello, PROTOCOL, Packet, Progress};
 use super::{Host, LinkId, Output, Phase};
 use crate::{Failure, StateMachine};
 
@@ -237,7 +237,7 @@ impl<M: StateMachine> Host<M> {
     fn hello(&self) -> Packet {
         let identity = self.identity.clone();
         let founders = self.settings.founders.clone();
-        Packet::Hello(Box::new(Hello { run: self.run, identity, founders }))
+        Packet::Hello(Box::new(Hello { run: self.run, identity, founders, protocol: PROTOCOL }))
     }
 }
 

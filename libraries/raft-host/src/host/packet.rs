@@ -5,7 +5,7 @@
 //!
 //! | tag | packet | fields |
 //! |---|---|---|
-//! | 1 | hello | run: number, the [`Identity`], founders: list |
+//! | 1 | hello | run: number, the [`Identity`], founders: list, protocol: number |
 //! | 2 | seen | run, frame: numbers |
 //! | 3 | ping | frame: number, disk is full: flag |
 //! | 4 | a message or a signal of Raft | as in [`flotilla_raft::codec`] |
@@ -25,8 +25,9 @@
 //! Packets name a run by its random number, a frame of the log by its sequence number, and an
 //! attempt of a batch by its number (`proposals.rs`).
 //!
-//! A receiver ignores the bytes after a hello's last field. A later release can announce its new
-//! packets there, and send them only to the peers that have announced them too.
+//! A receiver ignores the bytes after a hello's last field. The hello's *protocol* tells which
+//! packets its sender knows, and a replica sends no others to that peer. The hello of 0.5.0 ends
+//! before that field, and its protocol 0 has the tags up to 14.
 //!
 //! The bytes come from the network: a packet that is too long, damaged or malformed is an error,
 //! and never a panic. The checksum finds accidents, and only TLS keeps out attackers. `network.rs`
@@ -45,6 +46,9 @@ use crate::{COMMAND_BYTES_MAX, Cause};
 
 const LENGTH_BYTES: usize = 4;
 const CRC_BYTES: usize = 4;
+
+/// The protocol of this release.
+pub(super) const PROTOCOL: u64 = 1;
 
 const HELLO: u8 = 1;
 const SEEN: u8 = 2;
@@ -115,6 +119,8 @@ pub(super) struct Hello {
     pub(super) identity: Identity,
     /// The founders in the sender's settings, in ascending order.
     pub(super) founders: Vec<String>,
+    /// The sender's [`PROTOCOL`]; 0 for release 0.5.0.
+    pub(super) protocol: u64,
 }
 
 /// The last durable frame of a replica's log, and the run that has reported it.
@@ -151,6 +157,7 @@ impl Packet {
                 put_head(out, HELLO, &[hello.run]);
                 hello.identity.encode(out);
                 put_list(out, &hello.founders);
+                put_number(out, hello.protocol);
             }
             Self::Seen(Progress { run, frame }) => put_head(out, SEEN, &[*run, *frame]),
             Self::Ping { frame, is_disk_full } => {
@@ -215,6 +222,7 @@ impl Packet {
                 run: reader.number("run")?,
                 identity: Identity::decode(reader)?,
                 founders: take_list(reader)?,
+                protocol: if reader.is_empty() { 0 } else { reader.number("protocol")? },
             })),
             SEEN => {
                 Self::Seen(Progress { run: reader.number("run")?, frame: reader.number("frame")? })
@@ -392,8 +400,9 @@ mod tests {
         let bytes = Payload::new(vec![1, 2, 3]);
         let body = Body::TimeoutNow;
         let number = ChunkNumber(1);
+        let hello = Hello { run: 4, identity, founders: list.clone(), protocol: PROTOCOL };
         vec![
-            Packet::Hello(Box::new(Hello { run: 4, identity, founders: list.clone() })),
+            Packet::Hello(Box::new(hello)),
             Packet::Seen(Progress { run: 4, frame: 300 }),
             Packet::Ping { frame: 300, is_disk_full: true },
             Packet::Message(Message { from: ReplicaId(1), to: ReplicaId(2), term: Term(3), body }),
@@ -452,12 +461,17 @@ mod tests {
     }
 
     #[test]
-    fn cut_packet_with_a_valid_checksum_is_an_error() {
+    fn cut_packet_with_a_valid_checksum_is_an_error_or_a_hello_of_protocol_0() {
         for packet in samples() {
             let fields = &body_of(&packet)[4..];
             for cut in (0..fields.len()).map(|length| &fields[..length]) {
                 let body = [&crc32_iscsi(cut).to_le_bytes(), cut].concat();
-                assert!(Packet::decode(body).is_err(), "{packet:?} cut to {cut:?}");
+                // The hello of 0.5.0 ends with the founders.
+                let is_old_hello = fields[0] == HELLO && cut.ends_with(b"b:2");
+                match Packet::decode(body) {
+                    Ok(Packet::Hello(hello)) if is_old_hello => assert_eq!(hello.protocol, 0),
+                    decoded => assert!(decoded.is_err() && !is_old_hello, "{packet:?}: {cut:?}"),
+                }
             }
         }
     }
