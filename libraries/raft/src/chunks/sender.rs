@@ -262,6 +262,11 @@ impl Sender {
         &self.outline
     }
 
+    /// The number of chunks that the receiver has reported as stored.
+    pub fn acknowledged(&self) -> u32 {
+        self.first_missing + self.above.len() as u32
+    }
+
     /// The number of chunks being read or in flight.
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
