@@ -1,30 +1,13 @@
-//! The ids of shards, nodes, disks and clusters.
+//! The ids of nodes, disks and clusters.
 //!
 //! These ids are stored in logs and sent between nodes, so their serialized forms must not change:
-//! shards and nodes are JSON numbers, and disks and clusters are 32 hex digits.
+//! nodes are JSON numbers, and disks and clusters are 32 hex digits.
 
 use core::fmt;
 use core::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
-
-/// A shard: one Raft group and the slots it owns. The meta shard, [`META`], has the number 0; data
-/// shards count from 1.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(transparent)]
-pub struct ShardId(pub u32);
-
-/// The meta shard, whose state is the cluster map. This shard owns no slot.
-pub const META: ShardId = ShardId(0);
-
-impl fmt::Display for ShardId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// A node's number, from 1. The founders are numbered in the layout's order, and each node that
 /// joins gets the next number. No number is used twice.

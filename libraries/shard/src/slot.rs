@@ -7,17 +7,14 @@
 
 use core::fmt;
 
-use serde::{Deserialize, Serialize};
-
 /// The number of slots. Slots are numbered from 0 to `SLOTS - 1`.
 pub const SLOTS: u16 = 16384;
 
 /// A hash slot. Every key is in exactly one slot. Slots, not keys, are the unit of ownership and
 /// migration.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(transparent)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "placement", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "placement", serde(transparent))]
 pub struct Slot(pub u16);
 
 impl Slot {

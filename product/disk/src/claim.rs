@@ -26,13 +26,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, StatxFlags, openat, renameat, statx, unlinkat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
-use rustix::rand::{GetRandomFlags, getrandom};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 
 use crate::file_disk::is_no_room;
+use crate::system::{LEASE_CLOCK, machine, refresh_listing};
 
 /// The owner may use the directory for this long after it began to look for its claim.
 const LEASE: Duration = Duration::from_millis(500);
@@ -225,10 +225,8 @@ impl ClaimFiles {
     }
 
     fn list(&mut self) -> io::Result<Vec<String>> {
-        // A client of NFS keeps a listing until it asks the server for the directory's attributes.
-        // Where `statx` is missing, the cache has to be trusted.
-        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
-        let _ = statx(self.directory.fd()?, "", flags, StatxFlags::BASIC_STATS);
+        // If the system lacks the call, its cached listing has to be trusted.
+        let _ = refresh_listing(self.directory.fd()?);
         self.directory.rewind();
         let mut names = Vec::new();
         for entry in &mut self.directory {
@@ -269,17 +267,8 @@ pub(crate) fn taken() -> io::Error {
 
 /// Returns a name for this process's claim that no claim has had before.
 fn new_name() -> io::Result<String> {
-    let mut random = [0; 8];
-    getrandom(&mut random, GetRandomFlags::empty())?;
     let machine = machine().unwrap_or_default();
-    Ok(format!("{PREFIX}{machine}.{}.{:016x}", std::process::id(), u64::from_le_bytes(random)))
-}
-
-/// Names the space in which this process's id counts: the kernel's boot, and the PID namespace.
-fn machine() -> Option<String> {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let namespace = rustix::fs::stat("/proc/self/ns/pid").ok()?.st_ino;
-    Some(format!("{}-{namespace}", boot.trim()))
+    Ok(format!("{PREFIX}{machine}.{}.{:016x}", std::process::id(), getrandom::u64()?))
 }
 
 /// Whether the process of a claim has certainly ended, which only its own machine can tell.
@@ -291,16 +280,13 @@ fn has_ended(name: &str) -> bool {
     is_local && process.is_some_and(|id| test_kill_process(id) == Err(Errno::SRCH))
 }
 
-/// Reads a clock that also runs while the machine is suspended.
 fn micros_since_boot() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
+    let time = clock_gettime(LEASE_CLOCK);
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use flotilla_storage::{BLOCK, Disk as _};
     use tempfile::TempDir;
 
@@ -354,8 +340,9 @@ mod tests {
     }
 
     #[test]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn only_a_process_of_this_machine_is_known_to_have_ended() {
-        let mut child = Command::new("true").spawn().expect("there is `true`");
+        let mut child = std::process::Command::new("true").spawn().expect("there is `true`");
         child.wait().expect("the child ends");
         let here = machine().expect("there is /proc");
         let claim_of = |machine: &str, process: u32| format!("{PREFIX}{machine}.{process}.0");

@@ -8,13 +8,11 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, IFlags, flock, fstatfs, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{FlockOperation, flock};
 
 use crate::claim::{Claim, is_claim_file};
+use crate::system::disable_copy_on_write;
 use crate::{FileDisk, WriteMode};
-
-/// The file system type that `statfs` reports for btrfs.
-const BTRFS: u32 = 0x9123_683e;
 
 /// The exclusive use of a data directory, which ends when this value is dropped.
 #[derive(Debug)]
@@ -75,14 +73,11 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
 /// space that a full disk lacks. Only log frames are overwritten, and they have their own
 /// checksums. The flag cannot be set on existing files.
 pub fn overwrite_in_place(directory: &Path) -> io::Result<()> {
-    let handle = File::open(directory)?;
-    let found = fstatfs(&handle)?.f_type as u32;
     let mut entries = std::fs::read_dir(directory)?.flatten();
-    if found != BTRFS || entries.any(|it| !is_claim_file(&it.file_name().to_string_lossy())) {
+    if entries.any(|it| !is_claim_file(&it.file_name().to_string_lossy())) {
         return Ok(());
     }
-    let flags = ioctl_getflags(&handle)?;
-    Ok(ioctl_setflags(&handle, flags | IFlags::NOCOW)?)
+    disable_copy_on_write(&File::open(directory)?)
 }
 
 #[cfg(test)]

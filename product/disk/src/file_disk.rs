@@ -19,11 +19,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_storage::{AlignedBuffer, BLOCK, Disk, DiskError};
-use rustix::fs::{Advice, fadvise, statvfs};
+use rustix::fs::statvfs;
 
 use crate::claim::{Lease, taken};
 use crate::preallocation::{AllocationRate, CreateFile, allocate, fill};
-use crate::write_mode::{WriteMode, open_direct};
+use crate::system::drop_cached_pages;
+use crate::write_mode::{WriteMode, direct_flag, open_direct};
 
 /// A removed file is truncated in steps of this many bytes. A file system may discard freed blocks
 /// at once, and log writes would wait for one large discard.
@@ -130,9 +131,8 @@ impl FileDisk {
                 Access::Write => {
                     OpenOptions::new().write(true).create(true).truncate(false).open(&path)
                 }
-                Access::Read if self.mode == WriteMode::Direct => {
-                    OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path)
-                }
+                Access::Read if self.mode == WriteMode::Direct => direct_flag()
+                    .and_then(|flag| OpenOptions::new().read(true).custom_flags(flag).open(&path)),
                 Access::Read => open_uncached(&path),
             };
             let file = file.map_err(|error| failed(&path, "open", &error))?;
@@ -291,7 +291,7 @@ pub(crate) fn is_no_room(error: &io::Error) -> bool {
 fn open_uncached(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     // If the system ignores the advice, the cache has to be trusted.
-    let _ = fadvise(&file, 0, None, Advice::DontNeed);
+    let _ = drop_cached_pages(&file);
     Ok(file)
 }
 
@@ -401,6 +401,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn a_file_that_does_not_fit_leaves_nothing_behind() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let file = directory.path().join("segment");

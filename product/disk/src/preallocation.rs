@@ -13,10 +13,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use flotilla_storage::{AlignedBuffer, BLOCK};
-use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::file_disk::is_no_room;
-use crate::write_mode::WriteMode;
+use crate::system::preallocate;
+use crate::write_mode::{WriteMode, direct_flag};
 
 /// A file is filled in pieces of this many bytes, each durable before the next, so a concurrent log
 /// write waits for one piece and not for the whole file.
@@ -57,7 +57,7 @@ pub(crate) fn fill(path: &Path, bytes: u64, mode: WriteMode) -> io::Result<()> {
     options.write(true).create(true).truncate(true);
     // `O_DIRECT` writes only whole blocks.
     let direct = mode == WriteMode::Direct && bytes.is_multiple_of(BLOCK as u64);
-    options.custom_flags(libc::O_DSYNC | if direct { libc::O_DIRECT } else { 0 });
+    options.custom_flags(libc::O_DSYNC | if direct { direct_flag()? } else { 0 });
     let file = options.open(path)?;
     let zeros = AlignedBuffer::zeroed(FILL_BYTES);
     let mut offset = 0;
@@ -73,7 +73,7 @@ pub(crate) fn fill(path: &Path, bytes: u64, mode: WriteMode) -> io::Result<()> {
 /// Preallocates a file without writing to it. Falls back to zero-filling if that is unsupported.
 pub(crate) fn allocate(path: &Path, bytes: u64, mode: WriteMode) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
-    match fallocate(&file, FallocateFlags::empty(), 0, bytes).map_err(io::Error::from) {
+    match preallocate(&file, bytes) {
         Ok(()) => file.sync_all(),
         Err(error) if is_no_room(&error) => Err(error),
         Err(_) => fill(path, bytes, mode),

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use flotilla_storage::{AlignedBuffer, BLOCK};
-use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use crate::file_disk::is_no_room;
+use crate::system::{DIRECT_FLAG, supports_block_alignment};
 
 /// The file the probe writes.
 pub const PROBE_FILE: &str = "probe.tmp";
@@ -79,24 +79,14 @@ fn measure(path: &Path) -> io::Result<(WriteMode, u64)> {
     Ok((mode, micros[PROBE_WRITES / 2]))
 }
 
-/// Whether direct IO accepts block-aligned buffers and offsets. True if the kernel does not report
-/// alignments (before 6.1); a trial write then decides.
-fn supports_block_alignment(file: &File) -> bool {
-    let asked = StatxFlags::DIOALIGN;
-    let found = statx(file, "", AtFlags::EMPTY_PATH, asked).ok();
-    let reported = found.filter(|found| found.stx_mask & asked.bits() != 0);
-    reported.is_none_or(|found| alignment_fits(found.stx_dio_mem_align, found.stx_dio_offset_align))
-}
-
-/// An alignment of 0 means that O_DIRECT is unsupported.
-fn alignment_fits(memory: u32, offset: u32) -> bool {
-    let fits = |alignment: u32| alignment > 0 && (BLOCK as u32).is_multiple_of(alignment);
-    fits(memory) && fits(offset)
+/// Returns the flag of `open` for direct IO. Fails on a system without one.
+pub(crate) fn direct_flag() -> io::Result<i32> {
+    DIRECT_FLAG.ok_or_else(|| io::ErrorKind::Unsupported.into())
 }
 
 /// Opens a file for writes that bypass the page cache and are durable on return.
 pub(crate) fn open_direct(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path)
+    OpenOptions::new().write(true).custom_flags(direct_flag()? | libc::O_DSYNC).open(path)
 }
 
 #[cfg(test)]
@@ -104,6 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn a_disk_too_full_to_probe_gets_defaults() {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let file = directory.path().join(PROBE_FILE);
@@ -114,8 +105,10 @@ mod tests {
     }
 
     #[test]
-    fn blocks_must_be_multiples_of_what_the_file_system_wants() {
-        assert!(alignment_fits(512, 512) && alignment_fits(4, 4096));
-        assert!(!alignment_fits(512, 8192) && !alignment_fits(512, 0));
+    #[cfg(any(not(target_os = "linux"), feature = "portable"))]
+    fn a_system_without_direct_io_syncs_each_write() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let (mode, _) = choose_write_mode(directory.path()).expect("the disk has space");
+        assert_eq!(mode, WriteMode::WriteThenSync);
     }
 }

@@ -50,10 +50,17 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-archive", &["flotilla-kv", "flotilla-shard"]),
     ("flotilla-storage", &["flotilla-raft", "flotilla-shard"]),
     ("flotilla-disk", &["flotilla-storage"]),
+    ("flotilla-address", &[]),
     ("flotilla-linearizability", &[]),
     (
         "flotilla-raft-host",
-        &["flotilla-disk", "flotilla-raft", "flotilla-shard", "flotilla-storage"],
+        &[
+            "flotilla-address",
+            "flotilla-disk",
+            "flotilla-raft",
+            "flotilla-shard",
+            "flotilla-storage",
+        ],
     ),
     (
         "flotilla-sim",
@@ -74,6 +81,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-server",
         &[
+            "flotilla-address",
             "flotilla-disk",
             "flotilla-node",
             "flotilla-storage",

@@ -62,7 +62,6 @@ mod metrics;
 mod network;
 mod opening;
 mod outbox;
-mod own_address;
 mod page;
 mod ports;
 mod probe;
@@ -89,6 +88,7 @@ mod threads;
 
 pub use clock::wall_ms;
 pub use config::{Config, ConfigFiles, Listening, PortSetting, ServerError};
+pub use flotilla_address::{is_local, resolve};
 pub use flotilla_disk::create_durably;
 pub use flotilla_node::{
     Cause, FileOutcome, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel,
@@ -101,7 +101,6 @@ pub use io_threads::IoThreads;
 pub use known_files::{is_known, is_known_nearby, record_files};
 pub use limits::IO_THREADS_MAX;
 pub use memory::default_limit as default_memory_limit;
-pub use own_address::{is_local, resolve};
 pub use ports::{
     CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, SENTINEL_PORT_DISTANCE, connect, listen,
 };

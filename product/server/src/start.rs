@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_address::listening_ip;
 use flotilla_disk::{DirectoryLock, WriteMode, overwrite_in_place};
 use flotilla_node::crash_notes::CrashNotes;
 use flotilla_node::{
@@ -34,7 +35,6 @@ use crate::lane::{Lane, Parts};
 use crate::memory::Memory;
 use crate::network::Network;
 use crate::opening::Opening;
-use crate::own_address::listening_ip;
 use crate::ports::Ports;
 use crate::probe::Probe;
 use crate::process_setup::make_private;

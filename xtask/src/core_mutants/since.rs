@@ -39,6 +39,7 @@ const CRATES: [&str; 29] = [
     "node-clients",
     "node",
     SIMULATOR,
+    "address",
     "disk",
     "server",
     "client",

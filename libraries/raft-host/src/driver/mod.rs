@@ -19,7 +19,6 @@ pub(crate) use directory::Directory;
 use flotilla_raft::Time;
 use flotilla_storage::Options;
 use links::{Links, Outbox};
-use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, spawn_blocking, yield_now};
@@ -220,10 +219,7 @@ pub(crate) fn log_options() -> Options {
 
 /// Returns a number from the kernel's generator.
 pub(crate) fn random() -> u64 {
-    let mut bytes = [0; 8];
-    let filled = rustix::io::retry_on_intr(|| getrandom(&mut bytes[..], GetRandomFlags::empty()));
-    assert_eq!(filled, Ok(8), "Linux fills a request of up to 256 bytes");
-    u64::from_le_bytes(bytes)
+    getrandom::u64().expect("the system has random numbers")
 }
 
 fn aborted(error: JoinError) -> Failure {

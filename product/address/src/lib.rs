@@ -1,8 +1,8 @@
-//! Finds the addresses of this machine, and the address on which a node listens.
+//! Finds the addresses of this machine, and the address on which a member of a cluster listens.
 //!
-//! A node's address in its cluster is `host:port`, and the host may be a name. `start.rs` asks for
-//! the IP address to bind, unless `--bind` gives one. The lookups block, so the event loop calls
-//! nothing here.
+//! A member's address is `host:port`, and the host may be a name. A node of Flotilla and a replica
+//! of `flotilla-raft-host` ask here for the IP address to bind, unless their settings give one.
+//! The lookups block, so no event loop calls this crate. Its API changes freely.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
@@ -16,25 +16,32 @@ pub fn is_local(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
+/// Whether `host:port` resolves, and only to loopback addresses.
+pub fn is_loopback(address: &str) -> bool {
+    let found = resolve(address);
+    !found.is_empty() && found.iter().all(|it| it.ip().is_loopback())
+}
+
 /// Returns the IP address on which the node at `address` listens, in a cluster with `others`.
 ///
 /// A host name may later resolve to another address, and many systems map their own name to a
 /// loopback address. So a node with a name listens on all addresses, unless all names of its
 /// cluster resolve to loopback addresses.
-pub(crate) fn listening_ip(address: &str, others: &[String]) -> IpAddr {
+pub fn listening_ip(address: &str, others: &[String]) -> IpAddr {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return address.ip();
     }
-    let is_loopback = |address: &String| {
-        let found = resolve(address);
-        !found.is_empty() && found.iter().all(|it| it.ip().is_loopback())
-    };
-    let own: Vec<_> = resolve(address).iter().map(SocketAddr::ip).collect();
     // IPv4 addresses sort before IPv6 addresses, so a name with both prefers IPv4.
-    match own.iter().min() {
-        Some(ip) if ip.is_loopback() && others.iter().all(is_loopback) => *ip,
-        _ => wildcard(&own, is_local(Ipv6Addr::UNSPECIFIED.into())),
+    match resolve(address).iter().map(SocketAddr::ip).min() {
+        Some(ip) if ip.is_loopback() && others.iter().all(|other| is_loopback(other)) => ip,
+        _ => wildcard_ip(address),
     }
+}
+
+/// Returns the unspecified IP address that covers all addresses of `host:port`.
+pub fn wildcard_ip(address: &str) -> IpAddr {
+    let own: Vec<_> = resolve(address).iter().map(SocketAddr::ip).collect();
+    wildcard(&own, is_local(Ipv6Addr::UNSPECIFIED.into()))
 }
 
 /// The address that covers all of a name's addresses (`own`). A listener on `::` takes IPv4 too.
