@@ -16,9 +16,10 @@
 //! | `STATUS` | the node's view of its partition |
 //! | `REPAIR` | `OK`, once the partition has taken back its nodes that run on emptied directories |
 //! | `TICKET`, `ONCE ticket key value` | a ticket, `OK`; nodes forward a `SET` with these |
+//! | any | `ERROR reason`, if the request fails |
 //!
-//! Any request may get `ERROR reason`. A node keeps its data in `./data-<port>`, and its replica
-//! listens on its port plus 10000.
+//! A fourth argument, the index of the node's partition, is optional, and is checked.
+//! A node keeps its data in `./data-<port>`, and its replica listens on its port plus 10000.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
@@ -28,10 +29,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft_host::{Config, Replica, Snapshot, StateMachine, Ticket};
-use flotilla_shard::Ring;
+use flotilla_shard::{Ring, partitions};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -39,6 +40,8 @@ const RAFT_PORT_OFFSET: u16 = 10_000;
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// A node that is silent for this long is skipped, and the next one of its partition is asked.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after a failed `accept`, which would fail again at once if descriptors are short.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The replicated state of one partition. A command is a key, a space and a value.
 #[derive(Default)]
@@ -72,19 +75,19 @@ struct Node {
 }
 
 impl Node {
-    async fn start(address: SocketAddr, list: Vec<Vec<SocketAddr>>) -> Result<Self> {
-        let names = (0..).map(|number| format!("partition {number}"));
-        let partitions: HashMap<_, _> = names.zip(list).collect();
+    /// Starts the node at `address`, which is in the partition with the index `own`.
+    async fn start(address: SocketAddr, lists: Vec<Vec<SocketAddr>>, own: usize) -> Result<Self> {
+        let name = |index| format!("partition {index}");
+        let founders: Vec<String> = lists[own].iter().map(raft_address).collect();
+        let partitions: HashMap<_, _> = (0..).map(name).zip(lists).collect();
         let mut ring = Ring::new();
         for name in partitions.keys() {
             ring.add_node(name, 1)?;
         }
-        let own = partitions.iter().find(|(_, nodes)| nodes.contains(&address));
-        let (name, nodes) = own.ok_or(format!("{address} is in no partition"))?;
         let directory = format!("data-{}", address.port());
-        let config = Config::new(directory, raft_address(&address), nodes.iter().map(raft_address));
+        let config = Config::new(directory, raft_address(&address), founders);
         let replica = Replica::start(config, Table::default()).await?;
-        Ok(Self { replica, ring, own_partition: name.clone(), partitions })
+        Ok(Self { replica, ring, own_partition: name(own), partitions })
     }
 
     async fn serve(self: Arc<Self>, client: TcpStream) -> Result<()> {
@@ -144,6 +147,10 @@ impl Node {
     }
 }
 
+fn socket_address(node: &str) -> Result<SocketAddr> {
+    node.parse().map_err(|_| format!("'{node}' has a name; use its IP address").into())
+}
+
 fn raft_address(node: &SocketAddr) -> String {
     SocketAddr::new(node.ip(), node.port().wrapping_add(RAFT_PORT_OFFSET)).to_string()
 }
@@ -181,16 +188,26 @@ async fn read_line(stream: impl AsyncBufRead + Unpin) -> Result<String> {
 /// Runs a node until its replica fails.
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run(arguments: &[String]) -> Result<()> {
-    let [ip, port, partitions] = arguments else {
-        return Err("usage: hash_table <ip> <port> \"[['ip:port', …], …]\"".into());
+    let (ip, port, lists, index) = match arguments {
+        [ip, port, lists] => (ip, port, lists, None),
+        [ip, port, lists, index] => (ip, port, lists, Some(index)),
+        _ => return Err(r#"usage: hash_table <ip> <port> "[['ip:port', …], …]" [<index>]"#.into()),
     };
-    let address = SocketAddr::new(ip.parse()?, port.parse()?);
-    let partitions = serde_json::from_str(&partitions.replace('\'', "\""))?;
-    let node = Arc::new(Node::start(address, partitions).await?);
+    let port = port.parse().map_err(|_| format!("'{port}' is no port"))?;
+    let index =
+        index.map(|it| it.parse().map_err(|_| format!("'{it}' is no index"))).transpose()?;
+    let lists = partitions::parse(lists)?;
+    let own = partitions::place(&lists, ip, port, index)?;
+    let address = socket_address(&partitions::join(ip, port)?)?;
+    let lists = lists.iter().map(|list| list.iter().map(|node| socket_address(node)).collect());
+    let node = Arc::new(Node::start(address, lists.collect::<Result<_>>()?, own).await?);
     let listener = TcpListener::bind(address).await?;
     loop {
         tokio::select! {
-            client = listener.accept() => drop(tokio::spawn(Arc::clone(&node).serve(client?.0))),
+            client = listener.accept() => match client {
+                Ok((client, _)) => drop(tokio::spawn(Arc::clone(&node).serve(client))),
+                Err(_) => sleep(ACCEPT_PAUSE).await,
+            },
             outcome = node.replica.stopped() => return Ok(outcome?),
         }
     }

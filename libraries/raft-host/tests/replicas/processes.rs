@@ -30,9 +30,14 @@ pub(crate) struct Node(Child);
 impl Node {
     /// Runs this test's own program as a node.
     pub(crate) fn start(root: &Path, port: u16, partitions: &str) -> Self {
-        let mut command = Command::new(std::env::current_exe().expect("this program exists"));
+        let program = std::env::current_exe().expect("this program exists");
+        Self::start_by(Command::new(program), root, &["127.0.0.1", &port.to_string(), partitions])
+    }
+
+    /// Starts a node by a command that passes its further arguments to this test's program.
+    fn start_by(mut command: Command, root: &Path, arguments: &[&str]) -> Self {
         command.args(["--exact", TEST, "--nocapture"]).current_dir(root).stdout(Stdio::null());
-        command.env(ARGUMENTS, format!("127.0.0.1 {port} {partitions}"));
+        command.env(ARGUMENTS, arguments.join("\n"));
         Self(command.spawn().expect("this program runs"))
     }
 }
@@ -58,6 +63,12 @@ pub(crate) fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
+}
+
+/// The total length of a directory's files.
+fn total_bytes(directory: &Path) -> u64 {
+    let files = directory.read_dir().expect("the directory exists").flatten();
+    files.flat_map(|file| file.metadata()).map(|about| about.len()).sum()
 }
 
 /// Writes and reads a key of each partition at a node.
@@ -141,9 +152,49 @@ impl Load {
 }
 
 #[test]
+fn hash_table_takes_the_index_of_its_partition() {
+    let root = tempfile::tempdir().expect("a directory for the test");
+    let port = free_port();
+    let partitions = format!("[['127.0.0.1:{port}']]");
+    let arguments = |index| ["127.0.0.1", &port.to_string(), &partitions, index].map(str::to_owned);
+    let error = hash_table::run(&arguments("1")).expect_err("there is one partition");
+    assert!(error.to_string().contains("there is one list, 0"), "{error}");
+
+    let program = Command::new(std::env::current_exe().expect("this program exists"));
+    let _node =
+        Node::start_by(program, root.path(), &arguments("0").each_ref().map(String::as_str));
+    wait_until("the node serves", || ask(port, "SET a b").is_ok_and(|reply| reply == "OK"));
+}
+
+#[test]
+fn hash_table_outlives_a_lack_of_descriptors() {
+    let root = tempfile::tempdir().expect("a directory for the test");
+    let port = free_port();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"ulimit -n 64 && exec "$0" "$@""#]);
+    shell.arg(std::env::current_exe().expect("this program exists"));
+    let arguments = ["127.0.0.1", &port.to_string(), &format!("[['127.0.0.1:{port}']]")];
+    let _node = Node::start_by(shell, root.path(), &arguments);
+    wait_until("the node serves", || ask(port, "SET a b").is_ok_and(|reply| reply == "OK"));
+    // A new log creates files for a while, and a replica that can't do so stops.
+    let directory = root.path().join(format!("data-{port}"));
+    wait_until("the log has its files", || {
+        let before = total_bytes(&directory);
+        std::thread::sleep(Duration::from_millis(500));
+        total_bytes(&directory) == before
+    });
+
+    let connect = |_| TcpStream::connect(("127.0.0.1", port)).expect("the node listens");
+    let clients: Vec<TcpStream> = (0..80).map(connect).collect();
+    std::thread::sleep(Duration::from_millis(200));
+    drop(clients);
+    assert_eq!(ask(port, "GET a").expect("the node runs"), "VALUE b");
+}
+
+#[test]
 fn hash_table_stays_linearizable_while_each_node_is_killed() {
     if let Ok(arguments) = std::env::var(ARGUMENTS) {
-        let arguments: Vec<String> = arguments.splitn(3, ' ').map(str::to_owned).collect();
+        let arguments: Vec<String> = arguments.lines().map(str::to_owned).collect();
         return hash_table::run(&arguments).expect("a node runs until it is killed");
     }
     let root = tempfile::tempdir().expect("a directory for the test");
