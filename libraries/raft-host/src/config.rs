@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::Failure;
+use crate::transport::AnyTransport;
+use crate::{Failure, Transport};
 
 /// The most members that a group may have at a time.
 pub(crate) const MEMBERS_MAX: usize = 64;
@@ -28,6 +29,9 @@ pub struct Config {
     /// The addresses of the group's first voters, in any order; empty for a replica that joins.
     pub founders: Vec<String>,
     /// The `host:port` to listen on, if that differs from the address, such as `0.0.0.0:7000`.
+    ///
+    /// Without this, a replica whose host name resolves to a loopback address listens on all
+    /// addresses, unless the name is `localhost` or all other founders are on this machine too.
     pub listen: Option<String>,
     /// A voter campaigns after one to two of these times without a leader, or at once when the
     /// leader's process dies. The default is 500 ms; allow at least ten round trips.
@@ -45,6 +49,8 @@ pub struct Config {
     /// state.
     #[cfg(feature = "tls")]
     pub tls: Option<crate::Tls>,
+    /// The user's transport; `None` for TCP.
+    pub(crate) transport: Option<AnyTransport>,
 }
 
 impl Config {
@@ -73,7 +79,14 @@ impl Config {
             deferred_replication: Duration::ZERO,
             #[cfg(feature = "tls")]
             tls: None,
+            transport: None,
         }
+    }
+
+    /// Returns these settings with a transport of your own. The replica then opens no port, and
+    /// passes its peers' addresses to [`Transport::connect`]. TLS, if set, runs over the streams.
+    pub fn with_transport(self, transport: impl Transport) -> Self {
+        Self { transport: Some(AnyTransport::new(transport)), ..self }
     }
 
     pub(crate) fn heartbeat_interval(&self) -> Duration {
@@ -87,6 +100,8 @@ impl Config {
         check_addresses(&self.founders).map_err(Failure::Config)?;
         let problem = if !self.founders.is_empty() && !self.founders.contains(&self.address) {
             format!("{} is none of the founders; use Config::joining to join", self.address)
+        } else if self.listen.is_some() && self.transport.is_some() {
+            "listen has no effect with a transport of your own; remove it".to_owned()
         } else if !(ELECTION_TIMEOUT_MIN..=TIMEOUT_MAX).contains(&self.election_timeout) {
             "election_timeout must be between 10 ms and a day".to_owned()
         } else if self.request_timeout.is_zero() || self.request_timeout > TIMEOUT_MAX {
@@ -105,7 +120,7 @@ pub(crate) fn check_addresses<'a>(
 ) -> Result<(), String> {
     let mut seen = Vec::new();
     for address in addresses {
-        if host_of(address).is_none() || address.len() > ADDRESS_BYTES_MAX {
+        if host_and_port(address).is_none() || address.len() > ADDRESS_BYTES_MAX {
             return Err(format!("'{address}' is no address of the form host:port"));
         }
         if seen.contains(&address) {
@@ -119,12 +134,11 @@ pub(crate) fn check_addresses<'a>(
     Ok(())
 }
 
-/// Returns the host of a `host:port`, without the brackets of an IPv6 address; `None` for any other
-/// text.
-pub(crate) fn host_of(address: &str) -> Option<&str> {
+/// Splits a `host:port`, and drops the brackets of an IPv6 address; `None` for any other text.
+pub(crate) fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
-    let is_port = port.parse::<u16>().is_ok_and(|port| port > 0);
-    (is_port && !host.is_empty()).then(|| host.trim_matches(['[', ']']))
+    let port = port.parse().ok()?;
+    (port > 0 && !host.is_empty()).then(|| (host.trim_matches(['[', ']']), port))
 }
 
 #[cfg(test)]

@@ -73,16 +73,18 @@ mod status;
 mod ticket;
 #[cfg(feature = "tls")]
 mod tls;
+mod transport;
 
 pub use config::Config;
 pub use error::{Cause, Error, Failure};
 pub use machine::{Snapshot, StateMachine};
-pub use offline::{Survivor, force_recovery, inspect};
+pub use offline::{Survivor, force_recovery, force_recovery_as, inspect};
 pub use replica::Replica;
 pub use status::{Member, Problem, Status};
 pub use ticket::Ticket;
 #[cfg(feature = "tls")]
 pub use tls::Tls;
+pub use transport::Transport;
 
 /// The length of the longest command: 4 MiB. Heartbeats wait behind a command on its link.
 pub const COMMAND_BYTES_MAX: usize = 4 << 20;

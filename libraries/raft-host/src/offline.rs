@@ -1,11 +1,12 @@
 //! Tools for the directory of a stopped replica, after a group has lost its majority.
 //!
-//! Both tools lock the directory, and so fail while the replica runs. `host/recovery.rs` does the
+//! All tools lock the directory, and so fail while the replica runs. `host/recovery.rs` does the
 //! work.
 
 use std::path::Path;
 
-use crate::driver::{Directory, random};
+use crate::config::check_addresses;
+use crate::driver::{Directory, log_options, random};
 use crate::{Failure, host};
 
 /// The content of a stopped replica's directory.
@@ -42,5 +43,15 @@ pub fn inspect(directory: impl AsRef<Path>) -> Result<Survivor, Failure> {
 /// The new group ignores the members of the old one, and refuses its tickets.
 pub fn force_recovery(directory: impl AsRef<Path>) -> Result<Survivor, Failure> {
     let mut directory = Directory::open_existing(directory.as_ref())?;
-    host::force_recovery(&mut directory.disk, crate::driver::log_options(), random())
+    host::force_recovery(&mut directory.disk, log_options(), None, random())
+}
+
+/// Like [`force_recovery`], and gives the survivor another address. Blocks.
+///
+/// This also moves the only member of a group, which loses no proposal by that. Start the survivor
+/// with [`Config::joining`](crate::Config::joining) and its new address.
+pub fn force_recovery_as(directory: impl AsRef<Path>, address: &str) -> Result<Survivor, Failure> {
+    check_addresses([&address.to_owned()]).map_err(Failure::Config)?;
+    let mut directory = Directory::open_existing(directory.as_ref())?;
+    host::force_recovery(&mut directory.disk, log_options(), Some(address), random())
 }

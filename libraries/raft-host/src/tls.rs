@@ -11,11 +11,11 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::Failure;
-use crate::config::host_of;
+use crate::config::host_and_port;
+use crate::transport::Stream;
 
 /// The TLS settings of a replica's links. A replica both accepts and opens links.
 #[derive(Clone, Debug)]
@@ -67,13 +67,13 @@ impl Tls {
     /// Runs the handshake: as a client if this replica has `dialed` an address, else as a server.
     pub(crate) async fn handshake(
         &self,
-        socket: TcpStream,
+        socket: Box<dyn Stream>,
         dialed: Option<&str>,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    ) -> io::Result<TlsStream<Box<dyn Stream>>> {
         let Some(address) = dialed else {
             return Ok(TlsAcceptor::from(Arc::clone(&self.server)).accept(socket).await?.into());
         };
-        let host = host_of(address).unwrap_or(address).to_owned();
+        let host = host_and_port(address).map_or(address, |(host, _)| host).to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         Ok(TlsConnector::from(Arc::clone(&self.client)).connect(name, socket).await?.into())
     }

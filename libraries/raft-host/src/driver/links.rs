@@ -1,4 +1,4 @@
-//! The TCP connections between members. Each has a task, which reports to the driver's inbox.
+//! The connections between members. Each has a task, which reports to the driver's inbox.
 //!
 //! The host decides which links to open and to use (`host/peers.rs`). This file only moves whole
 //! packets, in order, and reports the progress of a long one.
@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Inbox, Notice};
 use crate::host::{Event, LinkId, packet_length};
+use crate::transport::{AnyTransport, Stream};
 use crate::{Config, StateMachine};
 
 /// Leaves room for two links to each member of the largest group, and for as many strangers.
@@ -30,14 +30,12 @@ const LINKS_MAX: usize = 4 * crate::config::MEMBERS_MAX;
 /// A link with more unsent bytes is closed. All waiting proposals fit, beside a window of entries.
 const UNSENT_BYTES_MAX: usize = 128 << 20;
 const READ_BUFFER_BYTES: usize = 64 << 10;
-/// The time for the TCP and TLS handshakes.
+/// The time for the transport's connection and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed `accept`, which would fail again at once if descriptors are short.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+/// Anybody can cause a refusal, and a peer repeats its dial. So the log gets one line in this time.
+const REFUSAL_LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Bytes to send, with their share of [`UNSENT_BYTES_MAX`].
 type Unsent = (Vec<u8>, OwnedSemaphorePermit);
@@ -55,33 +53,54 @@ pub(super) struct Outbox {
 pub(super) struct Links<M> {
     inbox: Inbox<M>,
     config: Arc<Config>,
+    transport: AnyTransport,
     tasks: JoinSet<()>,
     outboxes: BTreeMap<LinkId, Outbox>,
     last_id: LinkId,
+    /// The time of the last line about a refused connection.
+    refusal_logged_at: Option<Instant>,
 }
 
 impl<M: StateMachine> Links<M> {
     /// Begins to accept connections.
-    pub(super) fn new(listener: TcpListener, config: Config, inbox: Inbox<M>) -> Self {
+    pub(super) fn new(transport: AnyTransport, config: Config, inbox: Inbox<M>) -> Self {
         let mut tasks = JoinSet::new();
-        tasks.spawn(listen(listener, inbox.clone()));
-        let config = Arc::new(config);
-        Self { inbox, config, tasks, outboxes: BTreeMap::new(), last_id: LinkId(0) }
+        tasks.spawn(listen(transport.clone(), inbox.clone()));
+        Self {
+            inbox,
+            config: Arc::new(config),
+            transport,
+            tasks,
+            outboxes: BTreeMap::new(),
+            last_id: LinkId(0),
+            refusal_logged_at: None,
+        }
     }
 
     /// Opens a link to an address.
     pub(super) fn dial(&mut self, address: String) {
         let dialed = address.clone();
-        self.spawn(async move { TcpStream::connect(address).await }, Some(dialed));
+        let transport = self.transport.clone();
+        self.spawn(async move { transport.connect(&address).await }, Some(dialed));
     }
 
     /// Begins the handshake of a connection that has arrived, or drops the connection if there are
     /// too many links.
-    pub(super) fn accept(&mut self, socket: TcpStream) {
+    pub(super) fn accept(&mut self, socket: Box<dyn Stream>) {
         // Tasks that have ended count until they are joined.
         while self.tasks.try_join_next().is_some() {}
         if self.tasks.len() < LINKS_MAX {
             self.spawn(async { Ok(socket) }, None);
+        } else {
+            self.log_refusal(&format!("there are {LINKS_MAX} links already"));
+        }
+    }
+
+    /// Logs why a connection was refused, unless the log has had such a line recently.
+    pub(super) fn log_refusal(&mut self, reason: &str) {
+        if self.refusal_logged_at.is_none_or(|at| at.elapsed() >= REFUSAL_LOG_PAUSE) {
+            self.refusal_logged_at = Some(Instant::now());
+            log::warn!("{}: can't accept a link: {reason}", self.config.address);
         }
     }
 
@@ -115,7 +134,7 @@ impl<M: StateMachine> Links<M> {
     /// if this replica opens the link.
     fn spawn(
         &mut self,
-        socket: impl Future<Output = io::Result<TcpStream>> + Send + 'static,
+        socket: impl Future<Output = io::Result<Box<dyn Stream>>> + Send + 'static,
         dialed: Option<String>,
     ) {
         while self.tasks.try_join_next().is_some() {}
@@ -126,30 +145,28 @@ impl<M: StateMachine> Links<M> {
         self.tasks.spawn(async move {
             let connect = async { handshake(socket.await?, dialed.as_deref(), &config).await };
             let stream = timeout(CONNECT_TIMEOUT, connect).await;
-            let event = match (stream.unwrap_or_else(|late| Err(late.into())), dialed) {
+            let notice = match (stream.unwrap_or_else(|late| Err(late.into())), dialed) {
                 (Ok(stream), dialed) => {
                     let period = config.heartbeat_interval();
                     let reason = serve(stream, link, dialed, period, &inbox).await.to_string();
-                    Event::Disconnected { link, reason }
+                    Notice::Event(Event::Disconnected { link, reason })
                 }
                 (Err(error), Some(address)) => {
-                    Event::DialFailed { address, reason: error.to_string() }
+                    Notice::Event(Event::DialFailed { address, reason: error.to_string() })
                 }
-                (Err(error), None) => {
-                    return log::debug!("{}: refused a link: {error}", config.address);
-                }
+                (Err(error), None) => Notice::Refused(error.to_string()),
             };
-            let _ = inbox.send(Notice::Event(event)).await;
+            let _ = inbox.send(notice).await;
         });
     }
 }
 
-async fn listen<M>(listener: TcpListener, inbox: Inbox<M>) {
+async fn listen<M>(transport: AnyTransport, inbox: Inbox<M>) {
     loop {
-        match listener.accept().await {
-            Ok((socket, _)) => _ = inbox.send(Notice::Accepted(socket)).await,
+        match transport.accept().await {
+            Ok(socket) => _ = inbox.send(Notice::Accepted(socket)).await,
             Err(error) => {
-                log::warn!("can't accept a link: {error}");
+                let _ = inbox.send(Notice::Refused(error.to_string())).await;
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -158,16 +175,15 @@ async fn listen<M>(listener: TcpListener, inbox: Inbox<M>) {
 
 #[cfg_attr(not(feature = "tls"), expect(unused_variables, clippy::unused_async))]
 async fn handshake(
-    socket: TcpStream,
+    socket: Box<dyn Stream>,
     dialed: Option<&str>,
     config: &Config,
 ) -> io::Result<Box<dyn Stream>> {
-    socket.set_nodelay(true)?;
     #[cfg(feature = "tls")]
     if let Some(tls) = &config.tls {
         return Ok(Box::new(tls.handshake(socket, dialed).await?));
     }
-    Ok(Box::new(socket))
+    Ok(socket)
 }
 
 /// Carries packets in both directions. Returns the reason why the link has ended.

@@ -9,6 +9,7 @@
 
 mod directory;
 mod links;
+mod tcp;
 mod workers;
 
 use std::any::Any;
@@ -19,13 +20,13 @@ pub(crate) use directory::Directory;
 use flotilla_raft::Time;
 use flotilla_storage::Options;
 use links::{Links, Outbox};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep_until};
 use workers::Workers;
 
 use crate::host::{Event, Host, LinkId, Output, Request};
+use crate::transport::Stream;
 use crate::{Cause, Config, Error, Failure, StateMachine};
 
 /// More callers wait until the driver has taken these requests.
@@ -41,7 +42,9 @@ enum Notice<M> {
     /// A result for the host.
     Event(Event<M>),
     /// A connection has arrived, and needs its handshake.
-    Accepted(TcpStream),
+    Accepted(Box<dyn Stream>),
+    /// A connection could not be accepted, or has failed its handshake.
+    Refused(String),
     /// A handshake has succeeded. `dialed` is the address, if this replica has opened the link.
     Connected { link: LinkId, dialed: Option<String>, outbox: Outbox },
     /// A disk thread has panicked, and has ended.
@@ -85,9 +88,7 @@ pub(crate) async fn start<M: StateMachine>(
     let path = config.directory.clone();
     let mut directory = spawn_blocking(move || Directory::open(&path)).await.map_err(aborted)??;
     // A wrong address must fail before a new directory records it.
-    let listen = config.listen.as_ref().unwrap_or(&config.address);
-    let listener = TcpListener::bind(listen).await;
-    let listener = listener.map_err(|error| Failure::Listen(format!("{listen}: {error}")))?;
+    let transport = tcp::open_transport(&config).await?;
     let settings = config.clone();
     let recover = move || {
         let host = Host::recover(&settings, log_options(), &mut directory.disk, machine, random());
@@ -98,7 +99,7 @@ pub(crate) async fn start<M: StateMachine>(
     let (inbox, notices) = mpsc::channel(NOTICES_MAX);
     let (workers, threads) = Workers::start(&directory, &inbox)?;
     let address = config.address.clone();
-    let links = Links::new(listener, config, inbox);
+    let links = Links::new(transport, config, inbox);
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
     let driver = Driver { host, links, workers, origin: Instant::now() };
     let running = tokio::spawn(driver.run(queue, notices));
@@ -190,6 +191,7 @@ impl<M: StateMachine> Driver<M> {
                 self.host.on_event(event);
             }
             Notice::Accepted(socket) => self.links.accept(socket),
+            Notice::Refused(reason) => self.links.log_refusal(&reason),
             Notice::Connected { link, dialed, outbox } => {
                 self.links.add(link, outbox);
                 self.host.on_event(Event::Connected { link, dialed });

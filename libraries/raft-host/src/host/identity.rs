@@ -86,6 +86,15 @@ impl Identity {
         ours.roster.len() > before
     }
 
+    /// Changes this replica's address, and the binding of its id. Only the sole member of a new
+    /// group may do so, since no peer has that group's roster yet.
+    pub(super) fn move_to(&mut self, address: &str) {
+        address.clone_into(&mut self.address);
+        let binding = self.binding();
+        let group = self.group.as_mut().expect("only a member moves");
+        group.roster.insert(group.own, binding);
+    }
+
     /// This replica's address and disk.
     pub(super) fn binding(&self) -> Binding {
         Binding { address: self.address.clone(), disk: self.disk }

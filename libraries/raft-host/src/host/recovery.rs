@@ -207,19 +207,25 @@ pub(crate) fn inspect(disk: &mut dyn Disk) -> Result<Survivor, Failure> {
     plan_forced_recovery(disk, &lane).map(|(survivor, ..)| survivor)
 }
 
-/// Makes the replica on `disk` the only voter of a new group. `seed` must be random.
+/// Makes the replica on `disk` the only voter of a new group, at `new_address` if there is one.
+/// `seed` must be random.
 pub(crate) fn force_recovery(
     disk: &mut dyn Disk,
     options: Options,
+    new_address: Option<&str>,
     seed: u64,
 ) -> Result<Survivor, Failure> {
     let mut random = SplitMix64::new(seed);
     let (recovery, lane) =
         Recovery::read(disk, options, random.draw()).map_err(Failure::of_recovery)?;
-    let (survivor, mut identity, forced) = plan_forced_recovery(disk, &lane)?;
+    let (mut survivor, mut identity, forced) = plan_forced_recovery(disk, &lane)?;
     // The other survivors ignore a group with another id. So the new term need not be above theirs.
     identity.group.as_mut().expect("the plan has found a group").id = random.draw();
     identity.is_outdated = false;
+    if let Some(address) = new_address {
+        identity.move_to(address);
+        address.clone_into(&mut survivor.address);
+    }
     let mut log = recovery.begin(disk).map_err(Failure::of_recovery)?;
     // A forced recovery may also use an old copy, or a log that has lost writes. The operator has
     // accepted the loss.

@@ -273,7 +273,7 @@ fn forced_survivor_goes_on_and_ignores_the_old_group() {
     let [recent, old] =
         [1, 2].map(|node| host::inspect(&mut world.nodes[node].disk).expect("a log"));
     assert!(recent.last_entry > old.last_entry);
-    assert_eq!(host::force_recovery(&mut world.nodes[1].disk, log_options(), 9), Ok(recent));
+    assert_eq!(host::force_recovery(&mut world.nodes[1].disk, log_options(), None, 9), Ok(recent));
 
     (0..FOUNDERS).for_each(|node| world.start(node));
     assert_eq!(increment(&mut world, 1), Ok(count + 1));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flotilla_raft_host::{
     COMMAND_BYTES_MAX, Cause, Config, Error, Failure, Replica, Snapshot, StateMachine,
-    force_recovery, inspect,
+    force_recovery, force_recovery_as, inspect,
 };
 use tokio::task::JoinSet;
 
@@ -48,7 +48,7 @@ pub(crate) async fn start(config: &Config) -> Replica<Journal> {
     Replica::start(config.clone(), Journal::default()).await.expect("the replica starts")
 }
 
-async fn failure(config: Config) -> Failure {
+pub(crate) async fn failure(config: Config) -> Failure {
     Replica::start(config, Journal::default()).await.expect_err("the start fails")
 }
 
@@ -98,6 +98,35 @@ async fn group_survives_a_restart_a_lost_disk_and_a_lost_majority() {
     assert_eq!(length(&alone).await, 600_001);
     assert!(matches!(alone.propose_once(ticket, "x").await, Err(Error::NotApplied(_))));
     assert_eq!(alone.stop().await, Ok(()));
+}
+
+#[tokio::test]
+async fn survivor_recovers_at_a_new_address_and_takes_new_members() {
+    let root = tempfile::tempdir().expect("a directory for the test");
+    let [old, lost] = founders(root.path());
+    let replicas = [start(&old).await, start(&lost).await];
+    replicas[0].propose("kept").await.expect("both replicas run");
+    for replica in &replicas {
+        assert_eq!(replica.stop().await, Ok(()));
+    }
+    let refused = force_recovery_as(&old.directory, "no port");
+    assert!(matches!(refused, Err(Failure::Config(_))), "{refused:?}");
+
+    let [mut moved] = founders(root.path());
+    moved.directory.clone_from(&old.directory);
+    moved.founders.clear();
+    let survivor = force_recovery_as(&old.directory, &moved.address).expect("an intact directory");
+    assert_eq!(survivor.address, moved.address);
+    let foreign = Failure::ForeignDirectory(format!("belongs to {}", moved.address));
+    assert_eq!(failure(old.clone()).await, foreign);
+    let replica = start(&moved).await;
+
+    // A new replica may take the survivor's former address.
+    let joiner = start(&Config::joining(root.path().join("joiner"), &old.address)).await;
+    assert_eq!(replica.change_members(&[&moved.address, &old.address], &[]).await, Ok(()));
+    assert_eq!(replica.stop().await, Ok(()));
+    let _replica = start(&moved).await;
+    assert_eq!(joiner.propose("!").await, Ok(b"5".to_vec()));
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ mod processes;
 mod released;
 #[cfg(feature = "tls")]
 mod tls;
+mod transport;
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};
