@@ -16,7 +16,7 @@ use crate::root;
 
 /// The folders of the product's crates and of the simulator, each after its dependencies. The
 /// simulator contains exactly the crates before it.
-const CRATES: [&str; 29] = [
+const CRATES: [&str; 30] = [
     "raft",
     "resp",
     "shard",
