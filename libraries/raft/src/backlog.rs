@@ -40,6 +40,28 @@ impl Raft {
         self.log.find_unloaded();
     }
 
+    /// Declares that the host's state includes the entries up to `applied`, as that of a state
+    /// machine on disk may. The core counts them as committed, and emits none of them again. But it
+    /// does emit those from the first damaged entry on, which the host must skip. Call this before
+    /// the first step.
+    ///
+    /// Panics unless the recovered log has the entry at `applied`, or begins there.
+    pub fn resume_after(&mut self, applied: Index) {
+        let is_known = (self.log.snapshot().index..=self.log.last_index()).contains(&applied);
+        assert!(is_known, "a state that is resumed is of an entry of the log");
+        let intact = self.log.holes().first().map_or(applied, |hole| hole.previous());
+        self.commit_index = applied.min(intact);
+        self.emitted_index = self.commit_index;
+        self.applied_index = self.commit_index;
+        self.due = self.next_due();
+    }
+
+    /// The last entry that is durable on this replica. A state machine on disk must apply no later
+    /// one, or a crash could leave its state ahead of the log.
+    pub fn durable_index(&self) -> Index {
+        self.log.durable_index()
+    }
+
     /// Stops [`Effect::Apply`] while the host has this many unapplied bytes. As many further bytes
     /// of committed entries stay in memory, and the others wait on disk. There is no limit at
     /// first.

@@ -45,6 +45,16 @@ fn start_replays_two_batches_at_a_time_and_only_committed_entries() {
 }
 
 #[test]
+fn resumed_state_gets_only_the_later_entries() {
+    let mut follower = Alone::new(&[1; 6], 1);
+    follower.raft.load_payloads_on_demand();
+    follower.raft.resume_after(Index(4));
+    assert_eq!(follower.raft.commit_index(), Index(4));
+    assert_eq!(work(&follower.hear(2, 1, append((6, 1), 6, Vec::new()))), "load 5");
+    assert_eq!(work(&follower.step(loaded(5, 2))), "apply 5-6");
+}
+
+#[test]
 fn damaged_entry_waits_for_its_repair() {
     let mut follower = restarted();
     follower.step(Input::Damaged { indexes: vec![Index(3)] });
