@@ -39,8 +39,15 @@ pub struct Config {
     /// The replica retries a proposal or a read for this long. The default is 10 s.
     pub request_timeout: Duration,
     /// The replica takes a snapshot once its log exceeds both this size and that of the last
-    /// snapshot. The log since the snapshot is also in memory. The default is 32 MiB.
+    /// snapshot. With a [`DiskMachine`](crate::DiskMachine), the replica instead keeps one to two
+    /// times this much log, from which other members catch up. The default is 32 MiB.
     pub snapshot_after_bytes: u64,
+    /// The newest version of your commands that this program can apply; see
+    /// [`Replica::group_version`](crate::Replica::group_version). The default is 0.
+    pub version: u32,
+    /// The time between two comparisons of the replicas' [digests](crate::StateMachine::digest).
+    /// The leader's setting counts. The default is ten minutes.
+    pub digest_interval: Duration,
     /// A leader sends entries at once only to the fastest quorum, and to the other followers in
     /// batches with this period, at most a tenth of the election timeout. That saves their syncs
     /// while all requests arrive at the leader. The default is zero, which defers nothing.
@@ -76,6 +83,8 @@ impl Config {
             election_timeout: Duration::from_millis(500),
             request_timeout: Duration::from_secs(10),
             snapshot_after_bytes: 32 << 20,
+            version: 0,
+            digest_interval: Duration::from_mins(10),
             deferred_replication: Duration::ZERO,
             #[cfg(feature = "tls")]
             tls: None,

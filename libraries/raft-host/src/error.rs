@@ -3,6 +3,9 @@
 //! An [`Error`] ends one request, and the replica goes on. A [`Failure`] ends the replica, or keeps
 //! it from starting. The texts are for operators, and say what to do where there is a remedy.
 
+use std::any::Any;
+use std::io;
+
 use flotilla_storage::{DiskError, RecoverError};
 use thiserror::Error;
 
@@ -104,9 +107,21 @@ pub enum Failure {
     /// A disk operation has failed. A restart finds everything that was acknowledged.
     #[error("the disk has failed: {0}")]
     Disk(String),
-    /// The state machine could not write or restore an intact snapshot.
+    /// The state machine has returned an error, or its files don't fit the directory.
     #[error("the state machine has failed: {0}")]
     StateMachine(String),
+    /// The group's version is above [`Config::version`](crate::Config::version).
+    #[error("this replica {0}: upgrade its program")]
+    Version(String),
+    /// A majority of the voters has agreed on another digest than this replica's.
+    #[error(
+        "the state after entry {index} differs from that of the majority: correct the state \
+         machine, and treat this replica's disk as lost"
+    )]
+    Diverged {
+        /// The entry at which the replicas have compared their digests.
+        index: u64,
+    },
     /// The state machine or the replica has panicked, or its runtime has shut down.
     #[error("the replica was aborted: {0}")]
     Aborted(String),
@@ -121,6 +136,15 @@ impl Failure {
         }
     }
 
+    /// Converts an error of the state machine. `action` says what has failed.
+    pub(crate) fn of_machine(action: &str, error: &io::Error) -> Self {
+        let text = format!("{action}: {error}");
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull(text),
+            _ => Self::StateMachine(text),
+        }
+    }
+
     /// Converts an error of the log's recovery. Any error but a disk's or a version's means damage.
     pub(crate) fn of_recovery(error: RecoverError) -> Self {
         match error {
@@ -131,4 +155,11 @@ impl Failure {
             _ => Self::Damaged(error.to_string()),
         }
     }
+}
+
+/// Describes the payload of a panic.
+pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+    format!("panicked: {}", text.unwrap_or("no message"))
 }

@@ -38,7 +38,8 @@
 //! }
 //! ```
 //!
-//! `examples/hash_table.rs` is a whole service, and `docs/raft-library.md` in the repository is the
+//! A [`DiskMachine`] keeps its state in files instead. `examples/hash_table.rs` and
+//! `examples/sqlite.rs` are whole services, and `docs/raft-library.md` in the repository is the
 //! guide.
 //!
 //! # Guarantees
@@ -61,6 +62,7 @@
 #![forbid(unsafe_code)]
 
 mod config;
+mod disk_machine;
 mod driver;
 mod error;
 mod host;
@@ -76,8 +78,9 @@ mod tls;
 mod transport;
 
 pub use config::Config;
+pub use disk_machine::{Commands, DiskMachine, Record};
 pub use error::{Cause, Error, Failure};
-pub use machine::{Snapshot, StateMachine};
+pub use machine::{Command, Position, Snapshot, StateMachine};
 pub use offline::{Survivor, force_recovery, force_recovery_as, inspect};
 pub use replica::Replica;
 pub use status::{Member, Problem, Status};

@@ -11,8 +11,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use tokio::sync::oneshot;
 
 use crate::driver::{self, Handle};
-use crate::host::{Change, Freshness, Request, View};
-use crate::{Cause, Config, Error, Failure, StateMachine, Status, Ticket};
+use crate::host::{AnyMachine, Change, Freshness, Request, View};
+use crate::{Cause, Config, DiskMachine, Error, Failure, StateMachine, Status, Ticket};
 
 /// One running member of a group. Clones are cheap, and refer to the same replica.
 ///
@@ -25,15 +25,31 @@ pub struct Replica<M> {
 
 impl<M: StateMachine> Replica<M> {
     /// Recovers the directory, restores `machine` from the snapshot there, and runs the replica as
-    /// a task of the current tokio runtime. Returns without waiting for other members.
+    /// a task of the current tokio runtime. Returns without waiting for other members, or for the
+    /// commands after that snapshot.
     ///
     /// `machine` must be in its initial state, the same at every member and at every start. The
-    /// runtime needs its IO and time drivers. Three more threads use the disk.
+    /// runtime needs its IO and time drivers. One more thread runs the machine, and three use the
+    /// disk.
     pub async fn start(config: Config, machine: M) -> Result<Self, Failure> {
         config.validate()?;
-        Ok(Self { handle: driver::start(config, machine).await? })
+        Ok(Self { handle: driver::start(config, AnyMachine::in_memory(machine)).await? })
     }
+}
 
+impl<M: DiskMachine> Replica<M> {
+    /// Like [`Replica::start`], for a machine that resumes where its files end.
+    ///
+    /// A machine without records gets the directory's snapshot, or else one from another member. So
+    /// a group may move from a [`StateMachine`] to a [`DiskMachine`] one replica at a time, if both
+    /// write the same snapshots.
+    pub async fn start_on_disk(config: Config, machine: M) -> Result<Self, Failure> {
+        config.validate()?;
+        Ok(Self { handle: driver::start(config, AnyMachine::on_disk(machine)).await? })
+    }
+}
+
+impl<M: Send + 'static> Replica<M> {
     /// Replicates a command, and returns the reply of [`StateMachine::apply`].
     ///
     /// On success the command is durable on a majority, and this replica has applied it. The
@@ -69,8 +85,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Runs `query` on a state that includes every proposal that succeeded before this call.
     ///
-    /// The read is linearizable, relies on no clock, and writes nothing. `query` runs in the
-    /// replica's task, so it must not block for long. A panic in `query` reaches only the caller.
+    /// The read is linearizable, relies on no clock, and writes nothing. `query` runs on the
+    /// machine's thread, so this replica applies nothing meanwhile; see [`Replica::barrier`] for
+    /// long queries. A panic in `query` reaches only the caller.
     pub async fn read<R: Send + 'static>(
         &self,
         query: impl FnOnce(&M) -> R + Send + 'static,
@@ -85,6 +102,25 @@ impl<M: StateMachine> Replica<M> {
         query: impl FnOnce(&M) -> R + Send + 'static,
     ) -> Result<R, Error> {
         self.query(Freshness::Stale, |view| query(view.machine)).await
+    }
+
+    /// Waits until this replica's machine has applied every proposal that succeeded before this
+    /// call, and returns the index of the last applied entry. This costs as much as a read.
+    ///
+    /// A query that begins afterwards is linearizable without [`Replica::read`], for instance on
+    /// your own connection to the machine's database.
+    pub async fn barrier(&self) -> Result<u64, Error> {
+        self.query(Freshness::Linearizable, |view| view.applied.0).await
+    }
+
+    /// Returns the group's version: the lowest [`Config::version`] that all members have had at one
+    /// time. This costs as much as a read.
+    ///
+    /// The version begins at 0, rises by itself, and never falls. Propose a new kind of command
+    /// only once the group has that command's version. A replica with a lower version then stops
+    /// with [`Failure::Version`], before it meets such a command.
+    pub async fn group_version(&self) -> Result<u32, Error> {
+        self.query(Freshness::Linearizable, |view| view.version).await
     }
 
     /// Makes the replicas at these addresses the group's members, whatever the members are now.
@@ -122,7 +158,8 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// The replica refuses new requests, finishes those it has, and transfers its leadership. The
     /// wait for other members lasts at most four election timeouts, and a change of members gets
-    /// three of them. An unfinished request fails with [`Cause::Stopped`].
+    /// three of them. An unfinished request fails with [`Cause::Stopped`]. The replica gives up
+    /// a snapshot or a replay, but waits for the machine's running command or query.
     pub async fn stop(&self) -> Result<(), Failure> {
         // A replica that has stopped already has its result too.
         let _ = self.handle.send(Request::Stop).await;
@@ -145,7 +182,7 @@ impl<M: StateMachine> Replica<M> {
         receiver.await.unwrap_or(Err(Error::Unknown(Cause::Stopped)))
     }
 
-    /// Runs `query` in the replica's task, on a state of this freshness. Resumes a panic of `query`
+    /// Runs `query` on the machine's thread, on a state of this freshness. Resumes a panic of `query`
     /// in the caller.
     async fn query<R: Send + 'static>(
         &self,

@@ -66,4 +66,7 @@ pub enum Problem {
     /// The replica at this address belongs to another group, or was given other founders.
     #[error("belongs to another group")]
     OtherGroup,
+    /// The member's last [digest](crate::StateMachine::digest) differs from this replica's.
+    #[error("has another state than this replica: the state machine is not deterministic")]
+    Diverged,
 }

@@ -21,9 +21,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Inbox, Notice};
+use crate::Config;
 use crate::host::{Event, LinkId, packet_length};
 use crate::transport::{AnyTransport, Stream};
-use crate::{Config, StateMachine};
 
 /// Leaves room for two links to each member of the largest group, and for as many strangers.
 const LINKS_MAX: usize = 4 * crate::config::MEMBERS_MAX;
@@ -61,7 +61,7 @@ pub(super) struct Links<M> {
     refusal_logged_at: Option<Instant>,
 }
 
-impl<M: StateMachine> Links<M> {
+impl<M: Send + 'static> Links<M> {
     /// Begins to accept connections.
     pub(super) fn new(transport: AnyTransport, config: Config, inbox: Inbox<M>) -> Self {
         let mut tasks = JoinSet::new();

@@ -1,10 +1,11 @@
 //! Runs a [`Host`] on tokio, with real sockets, files and time. The driver decides nothing.
 //!
 //! One task owns the host (`host/mod.rs`) and runs its turns. A turn passes in the callers'
-//! requests and the *notices* of the links (`links.rs`) and the disk threads (`workers.rs`), and
-//! then carries out the host's outputs. The task never waits for a socket or a disk.
+//! requests and the *notices* of the links (`links.rs`) and the threads (`workers.rs`), and
+//! then carries out the host's outputs. The task never waits for a socket, a disk or the state
+//! machine.
 //!
-//! Invariant: [`Handle::stopped`] returns only after the port is closed and all disk threads have
+//! Invariant: [`Handle::stopped`] returns only after the port is closed and all threads have
 //! ended, so the program may start the replica again at once.
 
 mod directory;
@@ -12,7 +13,6 @@ mod links;
 mod tcp;
 mod workers;
 
-use std::any::Any;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -20,14 +20,15 @@ pub(crate) use directory::Directory;
 use flotilla_raft::Time;
 use flotilla_storage::Options;
 use links::{Links, Outbox};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep_until};
 use workers::Workers;
 
-use crate::host::{Event, Host, LinkId, Output, Request};
+use crate::error::panic_text;
+use crate::host::{AnyMachine, Event, Host, LinkId, Output, Request};
 use crate::transport::Stream;
-use crate::{Cause, Config, Error, Failure, StateMachine};
+use crate::{Cause, Config, Error, Failure};
 
 /// More callers wait until the driver has taken these requests.
 const REQUESTS_MAX: usize = 4096;
@@ -47,7 +48,7 @@ enum Notice<M> {
     Refused(String),
     /// A handshake has succeeded. `dialed` is the address, if this replica has opened the link.
     Connected { link: LinkId, dialed: Option<String>, outbox: Outbox },
-    /// A disk thread has panicked, and has ended.
+    /// A thread has panicked, and has ended.
     Panicked(String),
 }
 
@@ -80,10 +81,11 @@ impl<M> Clone for Handle<M> {
     }
 }
 
-/// Recovers a replica, and spawns its tasks and threads.
-pub(crate) async fn start<M: StateMachine>(
+/// Recovers a replica, and spawns its tasks and threads. Returns once the machine has restored the
+/// directory's snapshot, while the replica already serves its group.
+pub(crate) async fn start<M: Send + 'static>(
     config: Config,
-    machine: M,
+    machine: AnyMachine<M>,
 ) -> Result<Handle<M>, Failure> {
     let path = config.directory.clone();
     let mut directory = spawn_blocking(move || Directory::open(&path)).await.map_err(aborted)??;
@@ -101,7 +103,8 @@ pub(crate) async fn start<M: StateMachine>(
     let address = config.address.clone();
     let links = Links::new(transport, config, inbox);
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-    let driver = Driver { host, links, workers, origin: Instant::now() };
+    let (started, has_started) = oneshot::channel();
+    let driver = Driver { host, links, workers, started: Some(started), origin: Instant::now() };
     let running = tokio::spawn(driver.run(queue, notices));
 
     let (report, outcome) = watch::channel(None);
@@ -115,18 +118,24 @@ pub(crate) async fn start<M: StateMachine>(
         }
         report.send_replace(Some(result));
     });
-    Ok(Handle { requests, outcome })
+    let handle = Handle { requests, outcome };
+    if has_started.await.is_err() {
+        handle.stopped().await?;
+    }
+    Ok(handle)
 }
 
 struct Driver<M> {
     host: Host<M>,
     links: Links<M>,
     workers: Workers<M>,
+    /// Ends the wait of [`start`].
+    started: Option<oneshot::Sender<()>>,
     /// The instant at which the host's time is zero.
     origin: Instant,
 }
 
-impl<M: StateMachine> Driver<M> {
+impl<M: Send + 'static> Driver<M> {
     /// Runs turns until the host has stopped. A turn takes all waiting requests and notices, so
     /// that they share one entry, one sync and one packet for each peer.
     async fn run(
@@ -160,6 +169,9 @@ impl<M: StateMachine> Driver<M> {
             new_notices.drain(..).for_each(|notice| self.on_notice(notice));
             new_requests.drain(..).for_each(|request| self.host.on_request(request));
             self.end_turn();
+            if let Some(started) = self.started.take_if(|_| self.host.has_started()) {
+                let _ = started.send(());
+            }
             if let Some(outcome) = self.host.outcome() {
                 break outcome;
             }
@@ -200,7 +212,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Ends the host's turn, and passes its outputs to the links and the disk threads.
+    /// Ends the host's turn, and passes its outputs to the links and the threads.
     fn end_turn(&mut self) {
         for output in self.host.end_turn() {
             match output {
@@ -229,10 +241,4 @@ fn aborted(error: JoinError) -> Failure {
         Ok(panic) => panic_text(&*panic),
         Err(error) => error.to_string(),
     })
-}
-
-fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("panicked: {}", text.unwrap_or("no message"))
 }

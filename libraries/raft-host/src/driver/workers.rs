@@ -1,48 +1,66 @@
-//! The threads that use the disk.
+//! The threads that use the disk, and the thread of the state machine.
 //!
 //! The driver (`mod.rs`) queues the host's work here, and gets each result as a notice. All jobs
-//! but the log's frames and chores (`host/journal.rs`) concern snapshots.
+//! but the log's chores (`host/journal.rs`) and the machine's tasks concern snapshots.
 //!
 //! Each thread works in the order of its queue. The host relies on that for snapshots: a file is
 //! made durable or removed only after all writes to it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{Builder, JoinHandle};
 
 use flotilla_disk::{FileDisk, LogFile};
 use flotilla_storage::{DiskError, FrameWrite};
+use tokio::runtime::Handle;
 
-use super::{Directory, Inbox, Notice, panic_text};
+use super::{Directory, Inbox, Notice};
+use crate::Failure;
+use crate::error::panic_text;
 use crate::host::{Event, FrameOutcome, Job};
-use crate::{Failure, StateMachine};
 
-/// Three threads, so that no frame waits for a new segment, and no new segment for a snapshot.
+/// Four threads, so that no frame waits for a new segment, no new segment for a snapshot, and none
+/// of them for the state machine.
 ///
-/// The host bounds the queues: it has one frame, one snapshot and a window of chunks in flight.
+/// The host bounds the queues: it has one frame, one task, one snapshot, a load for each member and
+/// a window of chunks in flight.
 pub(super) struct Workers<M> {
     frames: Sender<FrameWrite>,
     chores: Sender<Job<M>>,
     snapshots: Sender<Job<M>>,
+    machine: Sender<Job<M>>,
+    /// Ends the long jobs early.
+    is_stopping: Arc<AtomicBool>,
 }
 
-impl<M: StateMachine> Workers<M> {
+impl<M> Drop for Workers<M> {
+    fn drop(&mut self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+}
+
+impl<M: Send + 'static> Workers<M> {
     /// Starts the threads. They end once the workers are dropped.
     pub(super) fn start(
         directory: &Directory,
         inbox: &Inbox<M>,
-    ) -> Result<(Self, [JoinHandle<()>; 3]), Failure> {
+    ) -> Result<(Self, [JoinHandle<()>; 4]), Failure> {
         let mut writer = FrameWriter::default();
         let write = move |frame: FrameWrite, disk: &mut FileDisk| {
             let outcome = writer.write(&frame, disk);
             Event::Written(frame, outcome)
         };
-        let run = |job: Job<M>, disk: &mut FileDisk| Event::Done(job.run(disk));
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_stopping);
+        let run = move |job: Job<M>, disk: &mut FileDisk| Event::Done(job.run(disk, &flag));
         let (frames, first) = spawn("raft log", directory, inbox, write)?;
-        let (chores, second) = spawn("raft chores", directory, inbox, run)?;
-        let (snapshots, third) = spawn("raft snapshots", directory, inbox, run)?;
-        Ok((Self { frames, chores, snapshots }, [first, second, third]))
+        let (chores, second) = spawn("raft chores", directory, inbox, run.clone())?;
+        let (snapshots, third) = spawn("raft snapshots", directory, inbox, run.clone())?;
+        let (machine, fourth) = spawn("raft machine", directory, inbox, run)?;
+        let workers = Self { frames, chores, snapshots, machine, is_stopping };
+        Ok((workers, [first, second, third, fourth]))
     }
 
     /// Queues a frame, whose result is an [`Event::Written`].
@@ -53,13 +71,17 @@ impl<M: StateMachine> Workers<M> {
 
     /// Queues a job, whose result is an [`Event::Done`].
     pub(super) fn run(&self, job: Job<M>) {
-        let queue = if matches!(job, Job::Chore(_)) { &self.chores } else { &self.snapshots };
+        let queue = match job {
+            Job::Chore(_) => &self.chores,
+            Job::Machine(..) => &self.machine,
+            _ => &self.snapshots,
+        };
         let _ = queue.send(job);
     }
 }
 
 /// Starts a thread that turns each task of its queue into an event.
-fn spawn<M: StateMachine, T: Send + 'static>(
+fn spawn<M: Send + 'static, T: Send + 'static>(
     name: &str,
     directory: &Directory,
     inbox: &Inbox<M>,
@@ -68,7 +90,10 @@ fn spawn<M: StateMachine, T: Send + 'static>(
     let (queue, tasks) = channel();
     let directory = directory.another();
     let inbox = inbox.clone();
+    let runtime = Handle::current();
     let thread = Builder::new().name(name.to_owned()).spawn(move || {
+        // The user's code may spawn tasks, as it could in a task of its own.
+        let _context = runtime.enter();
         // The closure must own the lock too, not only the field that it uses.
         let mut directory = directory;
         for task in tasks {

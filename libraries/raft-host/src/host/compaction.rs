@@ -1,10 +1,17 @@
-//! Decides when the replica takes a snapshot [Thesis §5.1.2].
+//! Decides when the replica shortens its log, and by which kind of file [Thesis §5.1.2, §5.2].
 //!
-//! A snapshot is due when the log has outgrown the last snapshot, when that snapshot is damaged, or
-//! when the host wants one: for a peer, or to free a full disk. `snapshots.rs` asks in each
-//! iteration of the host's event loop, and does the work.
+//! The log begins at a file of `snapshot_file.rs`. For a machine in memory that is a snapshot. One
+//! is due when the log has outgrown the last, when the last is damaged, for a peer, or to free a
+//! full disk.
 //!
-//! Invariants: one snapshot is written at a time; each has a higher index than the newest one.
+//! A machine on disk syncs its own files instead, and gets a *checkpoint*: a file that names an
+//! index and has no state. A checkpoint normally leaves the last `after_bytes` of the log, so that a
+//! member needs no snapshot after a short absence. Such a machine writes a snapshot only for a
+//! peer, and soon replaces it with a checkpoint again.
+//!
+//! `snapshots.rs` asks before each task of the machine, and does the work.
+//!
+//! Invariants: one file is written at a time; each has a higher index than the newest one.
 
 use flotilla_raft::{Index, Time};
 use flotilla_storage::SnapshotFile;
@@ -12,31 +19,53 @@ use flotilla_storage::SnapshotFile;
 /// The pause after a snapshot has found the disk full. Each attempt encodes the whole state.
 const RETRY_MICROS: u64 = 2_000_000;
 
-/// The newest snapshot of a state that this replica has had, and the need for another.
+/// The kind of the next file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Capture {
+    /// The state at the last applied entry.
+    Snapshot,
+    /// A note that the machine's files include this entry.
+    Checkpoint(Index),
+}
+
+/// The file at which the log begins, or will begin once no follower needs the earlier entries.
+#[derive(Default)]
+pub(super) struct Newest {
+    /// 0 without a file.
+    pub(super) index: Index,
+    pub(super) bytes: u64,
+    /// False for a checkpoint.
+    pub(super) has_state: bool,
+    pub(super) is_damaged: bool,
+}
+
+/// The newest file, and the need for another.
 #[derive(Default)]
 pub(super) struct Compaction {
-    /// The index of that snapshot; 0 without one.
-    newest: Index,
-    /// The size of its file.
-    newest_bytes: u64,
-    /// The bytes written to the log since that snapshot began, with their padding. Entries that
-    /// were written but not applied by then don't count. Otherwise a replica with a long backlog
-    /// would take one snapshot after the other.
+    is_on_disk: bool,
+    newest: Newest,
+    /// The bytes written to the log since that file's entry was applied, with their padding.
+    /// Entries that were written but not applied by then don't count. Otherwise a replica with a
+    /// long backlog would take one snapshot after the other.
     log_bytes: u64,
-    /// The part of `log_bytes` that was written before the running snapshot began.
-    covered_bytes: u64,
-    /// Whether the newest snapshot's file is damaged.
-    is_damaged: bool,
-    /// Whether the next snapshot is due regardless of the log's size.
+    /// The index of the next regular checkpoint, and the part of `log_bytes` that it covers.
+    planned: Option<(Index, u64)>,
+    /// The last capture that has begun, and the part of `log_bytes` that it covers.
+    running: Option<(Capture, u64)>,
+    /// Whether the whole log should go, regardless of its size.
     is_wanted: bool,
-    /// The earliest start of the next snapshot; [`Time::NEVER`] while one is being written.
+    /// Whether a peer waits for a newer snapshot.
+    is_requested: bool,
+    /// A machine on disk keeps its snapshot until this time.
+    kept_until: Time,
+    /// The earliest start of the next file; [`Time::NEVER`] while one is being written.
     not_before: Time,
 }
 
 impl Compaction {
-    /// Starts from the snapshot at which the recovered log begins, readable or not.
-    pub(super) fn new(newest: Index, newest_bytes: u64, log_bytes: u64) -> Self {
-        Self { newest, newest_bytes, log_bytes, ..Self::default() }
+    /// Starts from the file at which the recovered log begins, readable or not.
+    pub(super) fn new(is_on_disk: bool, newest: Newest, log_bytes: u64) -> Self {
+        Self { is_on_disk, newest, log_bytes, ..Self::default() }
     }
 
     /// Counts a write to the log.
@@ -44,68 +73,117 @@ impl Compaction {
         self.log_bytes += bytes as u64;
     }
 
-    /// Records a durable snapshot that this replica has taken.
+    /// Records the durable file of the last capture.
     pub(super) fn on_saved(&mut self, file: &SnapshotFile) {
-        self.replace_newest(file, self.log_bytes - self.covered_bytes);
+        let (capture, covered_bytes) = self.running.take().expect("a file follows its capture");
+        let log_bytes = self.log_bytes.saturating_sub(covered_bytes);
+        self.replace_newest(file, capture == Capture::Snapshot, log_bytes);
     }
 
     /// Records a received snapshot that this replica is going to restore.
     pub(super) fn on_received(&mut self, file: &SnapshotFile) {
-        self.replace_newest(file, 0);
+        self.replace_newest(file, true, 0);
     }
 
-    fn replace_newest(&mut self, file: &SnapshotFile, log_bytes: u64) {
-        // A received snapshot may have overtaken this replica's own. A newer snapshot ends all
-        // reasons for another, but a running job must still block the next.
-        if file.meta.index > self.newest {
-            let fresh = Self::new(file.meta.index, file.bytes, log_bytes);
-            *self = Self { not_before: self.not_before, ..fresh };
+    fn replace_newest(&mut self, file: &SnapshotFile, has_state: bool, log_bytes: u64) {
+        // A received snapshot may have overtaken this replica's own file.
+        if file.meta.index <= self.newest.index {
+            return;
         }
+        self.newest =
+            Newest { index: file.meta.index, bytes: file.bytes, has_state, is_damaged: false };
+        self.log_bytes = log_bytes;
+        self.planned = None;
+        self.is_wanted = false;
+        self.is_requested &= !has_state;
     }
 
-    /// Records damage in the snapshot at `index`. Only the newest snapshot is replaced.
+    /// Records damage in the file at `index`. Only the newest file is replaced.
     pub(super) fn on_damaged(&mut self, index: Index) {
-        self.is_damaged |= index == self.newest;
+        self.newest.is_damaged |= index == self.newest.index;
     }
 
-    /// Asks for a snapshot as soon as an entry above the newest one is applied.
+    /// Asks to drop all applied entries, as soon as one above the newest file is applied.
     pub(super) fn want(&mut self) {
         self.is_wanted = true;
     }
 
-    /// Returns whether a snapshot of the state at `applied` begins now. If so, the caller must
-    /// write it and then call [`Compaction::on_finished`]. `after_bytes` is the least size of a log
-    /// that is worth a snapshot.
-    pub(super) fn begins(&mut self, applied: Index, after_bytes: u64, now: Time) -> bool {
-        // A log that is shorter than the snapshot is cheaper to keep than to compact.
-        let is_log_long = self.log_bytes > after_bytes.max(self.newest_bytes);
-        let is_due = is_log_long || self.is_wanted || self.is_damaged;
-        if !is_due || applied <= self.newest || now < self.not_before {
-            return false;
-        }
-        self.not_before = Time::NEVER;
-        self.covered_bytes = self.log_bytes;
-        true
+    /// Asks for a snapshot for a peer.
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
     }
 
-    /// Lets the next snapshot begin: at once, or after a pause if this one found the disk full.
+    /// Lets a machine on disk keep its newest snapshot until this time.
+    pub(super) fn keep_until(&mut self, time: Time) {
+        self.kept_until = time;
+    }
+
+    /// Returns the capture that begins now, if one is due. The caller must then write its file, and
+    /// call [`Compaction::on_finished`]. `after_bytes` is the least size of a log that is worth it.
+    pub(super) fn begins(
+        &mut self,
+        applied: Index,
+        after_bytes: u64,
+        now: Time,
+    ) -> Option<Capture> {
+        if applied <= self.newest.index || now < self.not_before {
+            return None;
+        }
+        // A log that is shorter than the snapshot is cheaper to keep than to compact.
+        let is_log_long = self.log_bytes > after_bytes.max(self.newest.bytes);
+        let is_urgent = self.is_wanted || self.newest.is_damaged;
+        let snapshot = (Capture::Snapshot, self.log_bytes);
+        let (capture, covered_bytes) = if !self.is_on_disk {
+            (is_log_long || is_urgent || self.is_requested).then_some(snapshot)?
+        } else if is_urgent {
+            (Capture::Checkpoint(applied), self.log_bytes)
+        } else if let Some((index, bytes)) = self.planned
+            && self.log_bytes - bytes > after_bytes
+        {
+            (Capture::Checkpoint(index), bytes)
+        } else if self.is_requested {
+            // The checkpoints come first, since a snapshot that does not fit must not block them.
+            snapshot
+        } else if self.has_surplus_snapshot(now) {
+            (Capture::Checkpoint(self.newest.index.next()), 0)
+        } else {
+            if is_log_long {
+                self.planned.get_or_insert((applied, self.log_bytes));
+            }
+            return None;
+        };
+        self.not_before = Time::NEVER;
+        self.running = Some((capture, covered_bytes));
+        Some(capture)
+    }
+
+    /// Lets the next file begin: at once, or after a pause if this one found the disk full.
     pub(super) fn on_finished(&mut self, has_found_room: bool, now: Time) {
         self.not_before = if has_found_room { now } else { now + RETRY_MICROS };
+        // A peer that still waits asks again.
+        self.is_requested &= has_found_room;
     }
 
-    /// Whether the newest snapshot is damaged, and no later entry is applied. Its replacement needs
-    /// a higher index, so the caller must propose an entry.
-    pub(super) fn needs_entry(&self, applied: Index) -> bool {
-        self.is_damaged && applied == self.newest
+    /// Whether the newest file must be replaced, and no later entry is applied. Its replacement
+    /// needs a higher index, so the caller must propose an entry.
+    pub(super) fn needs_entry(&self, applied: Index, now: Time) -> bool {
+        let is_due = self.newest.is_damaged || self.is_requested || self.has_surplus_snapshot(now);
+        is_due && applied == self.newest.index
+    }
+
+    /// Whether the newest file only repeats the files of a machine on disk.
+    fn has_surplus_snapshot(&self, now: Time) -> bool {
+        self.is_on_disk && self.newest.has_state && now >= self.kept_until
     }
 
     /// The index of an intact snapshot that covers `at_least`, if there is one.
     pub(super) fn covering(&self, at_least: Index) -> Option<Index> {
-        (self.newest >= at_least && !self.is_damaged).then_some(self.newest)
+        let Newest { index, has_state, is_damaged, .. } = self.newest;
+        (index >= at_least && has_state && !is_damaged).then_some(index)
     }
 
     pub(super) fn newest(&self) -> Index {
-        self.newest
+        self.newest.index
     }
 }
 
@@ -116,22 +194,36 @@ mod tests {
     use super::super::journal::GROUP;
     use super::*;
 
-    #[test]
-    fn writes_during_a_snapshot_count_towards_the_next() {
-        let mut compaction = Compaction::new(Index(0), 0, 101);
-        assert!(compaction.begins(Index(1), 100, Time(0)));
-        compaction.on_frame(100);
+    fn save(compaction: &mut Compaction, index: u64) {
         compaction.on_finished(true, Time(0));
         compaction.on_saved(&SnapshotFile {
             shard: GROUP,
-            meta: SnapshotMeta { index: Index(1), ..SnapshotMeta::default() },
+            meta: SnapshotMeta { index: Index(index), ..SnapshotMeta::default() },
             name: String::new(),
             bytes: 1,
             digest: 0,
             bases: Vec::new(),
         });
-        assert!(!compaction.begins(Index(2), 100, Time(0)));
+    }
+
+    #[test]
+    fn writes_during_a_snapshot_count_towards_the_next() {
+        let mut compaction = Compaction::new(false, Newest::default(), 101);
+        assert_eq!(compaction.begins(Index(1), 100, Time(0)), Some(Capture::Snapshot));
+        compaction.on_frame(100);
+        save(&mut compaction, 1);
+        assert_eq!(compaction.begins(Index(2), 100, Time(0)), None);
         compaction.on_frame(1);
-        assert!(compaction.begins(Index(2), 100, Time(0)));
+        assert_eq!(compaction.begins(Index(2), 100, Time(0)), Some(Capture::Snapshot));
+    }
+
+    #[test]
+    fn checkpoint_leaves_the_recent_log_and_serves_no_peer() {
+        let mut compaction = Compaction::new(true, Newest::default(), 101);
+        assert_eq!(compaction.begins(Index(5), 100, Time(0)), None);
+        compaction.on_frame(101);
+        assert_eq!(compaction.begins(Index(9), 100, Time(0)), Some(Capture::Checkpoint(Index(5))));
+        save(&mut compaction, 5);
+        assert_eq!(compaction.covering(Index(5)), None);
     }
 }

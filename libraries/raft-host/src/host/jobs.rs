@@ -4,31 +4,34 @@
 //! iteration of its event loop. A job owns its inputs, and decides nothing. `snapshots.rs` and
 //! `transfers.rs` emit the jobs for snapshots.
 //!
-//! The driver runs all jobs but the chores in the order in which it gets them. So an `Install` or a
-//! `Discard` of a file follows all its `Store`s.
+//! The driver runs all jobs but the chores and the machine's in the order in which it gets them. So
+//! an `Install` or a `Discard` of a file follows all its `Store`s.
 
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
 
 use flotilla_raft::chunks::{ChunkNumber, Cutter, Outline, SnapshotName};
 use flotilla_raft::{Payload, ReplicaId, SnapshotMeta};
-use flotilla_storage::{Chore, Disk, DiskError, SnapshotFile, SnapshotReader, StoredSnapshot};
+use flotilla_storage::{
+    Chore, Disk, DiskError, ReadFilter, SnapshotFile, SnapshotReader, StoredSnapshot,
+};
 
-use super::sessions::Sessions;
-use super::snapshot_file::{RestoreError, UnwrittenSnapshot, publish, restore, write_part};
-use crate::{Failure, StateMachine};
+use super::ledger::check_running;
+use super::snapshot_file::{UnwrittenSnapshot, publish, write_part};
+use super::state::{Outcome, State, Task};
+use crate::Failure;
 
 /// The size of the pieces in which a snapshot file travels.
 const TRANSFER_CHUNK_BYTES: u32 = 256 << 10;
 
-/// Work that needs the disk.
+/// Work that may block.
 pub(crate) enum Job<M> {
     /// Upkeep of the log, such as preparing a segment file.
     Chore(Chore),
     /// Write a snapshot of this replica's own state.
     Save(Box<UnwrittenSnapshot>),
-    /// Replace the machine's state with a snapshot. The machine returns in the result, also after
-    /// an error.
-    Restore { file: Box<SnapshotFile>, machine: M },
+    /// Run a task of the replicated state, which returns in the result.
+    Machine(Box<State<M>>, Task<M>),
     /// Verify a snapshot file, and compute the checksums for its transfer.
     Outline(Box<SnapshotFile>),
     /// Read a chunk for the replica `to`.
@@ -54,11 +57,7 @@ pub(crate) struct StoredChunk {
 pub(crate) enum Done<M> {
     Chore(Chore, Result<(), DiskError>),
     Save(Result<Box<StoredSnapshot>, Failure>),
-    Restore {
-        file: Box<SnapshotFile>,
-        machine: M,
-        result: Result<Sessions, RestoreError>,
-    },
+    Machine(Box<State<M>>, Outcome),
     Outline {
         file: Box<SnapshotFile>,
         result: Result<Box<Outline>, String>,
@@ -76,19 +75,26 @@ pub(crate) enum Done<M> {
     Discard,
 }
 
-impl<M: StateMachine> Job<M> {
-    pub(crate) fn run(self, disk: &mut dyn Disk) -> Done<M> {
+impl<M: Send + 'static> Job<M> {
+    #[cfg(test)]
+    pub(crate) fn is_restore(&self) -> bool {
+        matches!(self, Self::Machine(_, Task::Restore(_)))
+    }
+
+    /// Does the work. Once `is_stopping` is set, a long job ends early, with a useless result.
+    pub(crate) fn run(self, disk: &mut dyn Disk, is_stopping: &AtomicBool) -> Done<M> {
         match self {
             Self::Chore(mut chore) => {
                 let result = chore.run(disk);
                 Done::Chore(chore, result)
             }
-            Self::Save(draft) => Done::Save(draft.save(disk).map(Box::new)),
-            Self::Restore { file, mut machine } => {
-                let result = restore(disk, &file, &mut machine);
-                Done::Restore { file, machine, result }
+            Self::Save(draft) => Done::Save(draft.save(disk, is_stopping).map(Box::new)),
+            Self::Machine(mut state, task) => {
+                let outcome = state.run(task, disk, is_stopping);
+                Done::Machine(state, outcome)
             }
             Self::Outline(file) => {
+                let disk = &mut UntilStop { disk, is_stopping };
                 let result = outline(disk, &file).map(Box::new).map_err(|error| error.to_string());
                 Done::Outline { file, result }
             }
@@ -102,7 +108,7 @@ impl<M: StateMachine> Job<M> {
             }
             Self::Install { temporary, meta } => {
                 let name = temporary.strip_suffix(".tmp").expect("the log has named the file");
-                let result = install(disk, &temporary, name, &meta);
+                let result = install(&mut UntilStop { disk, is_stopping }, &temporary, name, &meta);
                 if result.is_err() {
                     // The next start removes the file if this fails too.
                     let _ = disk.remove(name);
@@ -115,6 +121,23 @@ impl<M: StateMachine> Job<M> {
                 Done::Discard
             }
         }
+    }
+}
+
+/// A disk whose reads fail once the replica stops, for jobs that read a whole snapshot.
+struct UntilStop<'a> {
+    disk: &'a mut dyn Disk,
+    is_stopping: &'a AtomicBool,
+}
+
+impl ReadFilter for UntilStop<'_> {
+    fn beneath(&mut self) -> &mut dyn Disk {
+        self.disk
+    }
+
+    fn filtered_read(&mut self, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
+        check_running(self.is_stopping).map_err(|error| DiskError::Failed(error.to_string()))?;
+        self.disk.read(name, offset, len)
     }
 }
 

@@ -12,10 +12,11 @@ use std::collections::VecDeque;
 
 use flotilla_raft::{Index, Input, Payload, Refusal, ReplicaId, RequestId, Time};
 
+use super::control::Versions;
 use super::identity::{Group, ROSTER_MAX};
 use super::packet::Packet;
 use super::{Change, Host, LinkId, batch};
-use crate::{Cause, StateMachine};
+use crate::Cause;
 
 /// The id of the core's requests whose answer the host does not need. All other ids begin at 1.
 const UNANSWERED: RequestId = RequestId(0);
@@ -31,6 +32,8 @@ pub(super) struct Leading {
     /// at followers.
     hurries_until: Time,
     pub(super) change: Option<RunningChange>,
+    /// The highest versions that this leader has appended.
+    pub(super) versions: Versions,
 }
 
 /// The change that the leader is carrying out.
@@ -46,16 +49,16 @@ pub(super) struct RunningChange {
     request: Option<RequestId>,
 }
 
-impl<M: StateMachine> Host<M> {
+impl<M: Send + 'static> Host<M> {
     /// Appends a batch to the log. After an error, the batch is in no log.
     pub(super) fn append(&mut self, payload: Payload) -> Result<(), Cause> {
         if !self.raft.is_leader() {
             return Err(Cause::NoLeader);
         }
-        if self.journal.is_full() {
+        if self.is_disk_full() {
             return Err(Cause::DiskFull);
         }
-        if self.applier.is_overloaded() {
+        if self.is_overloaded() {
             return Err(Cause::Overloaded);
         }
         let before = self.raft.last_index();
@@ -218,6 +221,7 @@ impl<M: StateMachine> Host<M> {
             let member = self.member_at(address);
             return member.map(Some).ok_or(format!("{address} is unreachable: {error}"));
         };
+        self.check_versions(hello)?;
         let configuration = self.raft.configuration();
         // The core takes a new member only with an id above all that the group has used.
         let is_usable =

@@ -2,15 +2,16 @@
 //!
 //! A driver runs *turns*, the iterations of its event loop: [`Host::begin_turn`], any number of
 //! requests and events, and [`Host::end_turn`], whose [`Output`]s it carries out. The host reads no
-//! clock, and uses a disk only in its recovery and in [`Job`]s. So the tests run it under seeded
-//! faults.
+//! clock, and uses a disk or the state machine only in its recovery and in [`Job`]s. So the tests
+//! run it under seeded faults.
 //!
 //! | part | keeps |
 //! |---|---|
 //! | [`proposals`], [`reads`], [`changes`] | the requests of this replica's callers |
 //! | [`leading`] | the requests of all replicas, at the leader |
 //! | [`journal`] | the log, and the writes that wait for it |
-//! | [`applier`], [`sessions`] | the replicated state |
+//! | [`applier`], [`state`], [`ledger`] | the replicated state, and the work that waits for it |
+//! | [`versions`], [`digests`] | the checks that all replicas apply alike |
 //! | [`compaction`], [`transfers`] | the snapshots |
 //! | [`identity`], [`peers`] | the ids of the members, and the links to them |
 //!
@@ -23,38 +24,49 @@
 //!   depend on a write, so packets need not wait for the turn's frame.
 //! - After a failed write, the host sends and writes nothing more.
 
+mod any_machine;
 mod applier;
+mod applying;
 mod batch;
 mod changes;
 mod compaction;
+mod control;
+mod digests;
 mod identity;
 mod jobs;
 mod journal;
 mod leading;
+mod ledger;
 mod network;
 mod packet;
 mod peers;
 mod proposals;
 mod reads;
+mod records;
 mod recovery;
 mod report;
 mod sessions;
 mod settings;
 mod snapshot_file;
 mod snapshots;
+mod state;
 mod transfers;
+mod versions;
 
+pub(crate) use any_machine::AnyMachine;
 use applier::Applier;
 pub(crate) use changes::Change;
 use changes::Changes;
 use compaction::Compaction;
+use digests::Digests;
 use flotilla_raft::{Effect, Index, Input, Note, Raft, ReplicaId, RequestId, SplitMix64, Time};
-use flotilla_storage::FrameWrite;
+use flotilla_storage::{Chore, FrameWrite};
 use identity::Identity;
 pub(crate) use jobs::{Done, Job};
 pub(crate) use journal::FrameOutcome;
 use journal::{GROUP, Journal};
 use leading::Leading;
+pub(crate) use ledger::Application;
 use packet::Packet;
 pub(crate) use packet::packet_length;
 pub(crate) use peers::LinkId;
@@ -67,7 +79,7 @@ use settings::Settings;
 use tokio::sync::oneshot;
 use transfers::Transfers;
 
-use crate::{COMMAND_BYTES_MAX, Cause, Error, Failure, StateMachine, Status, Ticket};
+use crate::{COMMAND_BYTES_MAX, Cause, Error, Failure, Status, Ticket};
 
 /// A stopping replica waits at most this many election timeouts for other members.
 const STOP_TIMEOUTS: u64 = 4;
@@ -142,6 +154,8 @@ pub(crate) struct Host<M> {
     random: SplitMix64,
     now: Time,
     phase: Phase,
+    /// Whether the machine is still restoring the snapshot that the start has found.
+    is_starting: bool,
     timers: Timers,
     /// A random number that identifies this *run*: the time from one start to the stop.
     run: u64,
@@ -159,6 +173,7 @@ pub(crate) struct Host<M> {
     journal: Journal,
     peers: Peers,
     applier: Applier<M>,
+    digests: Digests,
     compaction: Compaction,
     transfers: Transfers,
     proposals: Proposals,
@@ -189,7 +204,7 @@ struct Timers {
     second: Time,
 }
 
-impl<M: StateMachine> Host<M> {
+impl<M: Send + 'static> Host<M> {
     /// Sets the time, which must not go back.
     pub(crate) fn begin_turn(&mut self, now: Time) {
         self.now = now;
@@ -250,13 +265,12 @@ impl<M: StateMachine> Host<M> {
     /// Does the work that this turn's events or the time have made due, and returns the outputs.
     pub(crate) fn end_turn(&mut self) -> impl Iterator<Item = Output<M>> {
         if self.is_serving() {
-            // Each step may create work for a later one: applied entries make room for batches and
-            // release reads, and all steps may add packets.
+            // Each step may create work for a later one: requests may commit entries or release
+            // reads, and all steps may add packets.
             self.run_timers();
-            self.apply();
+            self.raise_versions();
             self.send_requests();
-            self.run_reads();
-            self.take_snapshot_if_due();
+            self.start_task();
             self.poll_senders();
             self.drain();
             self.signal_commits();
@@ -288,10 +302,12 @@ impl<M: StateMachine> Host<M> {
             // Only the result of a write is awaited, and that event starts a turn by itself.
             return self.now + SECOND_MICROS;
         }
-        if self.applier.has_work() {
-            return self.now;
-        }
         self.timers.tick.min(self.raft.deadline()).min(self.journal.deadline())
+    }
+
+    /// Whether the machine has got the directory's snapshot, or can't get it for now.
+    pub(crate) fn has_started(&self) -> bool {
+        !self.is_starting
     }
 
     /// The result of the run, once the host has stopped.
@@ -331,13 +347,19 @@ impl<M: StateMachine> Host<M> {
 
     fn on_done(&mut self, done: Done<M>) {
         match done {
+            Done::Chore(Chore::Read(load), _) => {
+                let from = load.from;
+                if let Some(entries) = self.journal.log.finish_read(load) {
+                    self.step(Input::Loaded { from, entries });
+                }
+            }
             Done::Chore(chore, result) => {
                 if let Err(error) = self.journal.on_chore(chore, result) {
                     self.fail(Failure::of_disk(error));
                 }
             }
             Done::Save(result) => self.on_saved(result),
-            Done::Restore { file, machine, result } => self.on_restored(&file, machine, result),
+            Done::Machine(state, outcome) => self.on_task_done(state, outcome),
             Done::Outline { file, result } => self.on_outline(&file, result),
             Done::Read { to, file, number, bytes } => self.on_chunk_read(to, &file, number, bytes),
             Done::Store(chunk, result) => self.on_chunk_stored(&chunk, result),
@@ -377,7 +399,10 @@ impl<M: StateMachine> Host<M> {
                 Effect::Note(note) => self.on_note(note),
                 // A batch is recognized by its id, at whichever index it commits.
                 Effect::Proposed { .. } => {}
-                Effect::Load { .. } => unreachable!("the core keeps its whole log in memory"),
+                Effect::Load { from, bytes } => {
+                    let read = self.journal.log.read_entries(GROUP, from, bytes as u64);
+                    self.outputs.push(Output::Run(Job::Chore(read)));
+                }
             }
         }
         self.effects = effects;
@@ -405,6 +430,7 @@ impl<M: StateMachine> Host<M> {
 
     fn run_timers(&mut self) {
         if self.now >= self.raft.deadline() {
+            self.excuse_slow_machine();
             self.step(Input::Wake);
         }
         if self.now < self.timers.tick {
@@ -421,6 +447,8 @@ impl<M: StateMachine> Host<M> {
         self.advance_change();
         self.tune_replication();
         self.repair_damage();
+        self.make_entry_for_snapshot();
+        self.ask_for_digests();
         self.dial();
         if self.now >= self.timers.ping {
             self.timers.ping = self.now + self.settings.election_micros;
@@ -435,18 +463,10 @@ impl<M: StateMachine> Host<M> {
 
     /// Frees the log's segments by a snapshot, and lets a voter with room lead.
     fn relieve_full_disk(&mut self) {
-        if self.journal.is_full() {
+        if self.is_disk_full() {
             log::warn!("{}: the disk is full", self.identity.address);
             self.compaction.want();
             self.try_transfer_leadership();
-        }
-    }
-
-    /// Starts the restore of a waiting snapshot, or applies the next committed entries.
-    fn apply(&mut self) {
-        self.outputs.extend(self.applier.next_job().map(Output::Run));
-        if let Some(index) = self.applier.apply(&mut self.proposals) {
-            self.step(Input::Applied(index));
         }
     }
 
@@ -465,9 +485,10 @@ impl<M: StateMachine> Host<M> {
         // A new batch names this index as lying before all its copies. The table of sessions
         // refuses a batch if it may have forgotten a later copy, so a higher index is better.
         let committed = self.heard_commit.max(self.raft.commit_index());
-        // With an exhausted disk, this replica takes no commands into its log, and so would not
-        // learn the outcome of its batches.
+        // With an exhausted disk, this replica takes no commands into its log or its machine, and so
+        // would not learn the outcome of its batches.
         while !self.journal.is_exhausted()
+            && !self.applier.is_full()
             && let Some((attempt, batch)) = self.proposals.next_attempt(committed)
         {
             if !is_leader {
@@ -482,14 +503,6 @@ impl<M: StateMachine> Host<M> {
             } else {
                 self.peers.send_to(leader, &Packet::Change { id, change });
             }
-        }
-    }
-
-    /// Runs the reads whose index is applied, unless the state is lost or being replaced.
-    fn run_reads(&mut self) {
-        if let Some((machine, _)) = self.applier.state() {
-            let group = self.identity.group.as_ref().map_or(0, |group| group.id);
-            self.reads.run(machine, self.applier.applied(), group);
         }
     }
 

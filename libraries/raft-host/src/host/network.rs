@@ -12,17 +12,18 @@
 
 use flotilla_raft::{Body, EntryKind, Input, Message, Recovered, ReplicaId};
 
+use super::control::Versions;
 use super::identity::{Binding, Group};
-use super::packet::{Hello, PROTOCOL, Packet, Progress};
+use super::packet::{Hello, Packet, Progress};
 use super::{Host, LinkId, Output, Phase};
-use crate::{Failure, StateMachine};
+use crate::Failure;
 
 /// The reason why a rolled back directory must not run.
 pub(super) const OUTDATED: &str = "it is an old copy, and lacks writes that it had acknowledged";
 /// A link is closed after this many election timeouts without a byte. Each timeout has a ping.
 const SILENCE_TIMEOUTS: u64 = 10;
 
-impl<M: StateMachine> Host<M> {
+impl<M: Send + 'static> Host<M> {
     pub(super) fn on_connected(&mut self, link: LinkId, dialed: Option<String>) {
         self.peers.on_connected(link, dialed, self.now);
         self.peers.send(link, &self.hello());
@@ -81,6 +82,7 @@ impl<M: StateMachine> Host<M> {
             Packet::Change { id, change } => self.begin_change(id, Some(link), change),
             Packet::Changed { id, result } => self.changes.on_answer(id, result),
             Packet::Chunk(message) => self.on_chunk_message(from, message),
+            Packet::Digest { index, digest } => self.on_digest(from, index, digest),
             // Hellos and pings never get here, since `on_packet` handles them.
             Packet::Message(_) | Packet::Signal(_) | Packet::Hello(_) | Packet::Ping { .. } => {
                 self.close(link, "a message names another sender".to_owned());
@@ -95,7 +97,7 @@ impl<M: StateMachine> Host<M> {
                 // The last room on the disk is for votes and compactions, and a slow state machine
                 // needs back pressure. The leader takes the dropped append for lost. Its heartbeats
                 // have no entries, and arrive.
-                let is_full = self.journal.is_exhausted() || self.applier.is_overloaded();
+                let is_full = self.journal.is_exhausted() || self.is_overloaded();
                 if is_full && entries.iter().any(|entry| entry.kind == EntryKind::Normal) {
                     return;
                 }
@@ -111,7 +113,8 @@ impl<M: StateMachine> Host<M> {
     /// or let a waiting change of members go on.
     fn on_hello(&mut self, link: LinkId, hello: Box<Hello>) {
         let peer = hello.identity.clone();
-        if let Err(reason) = self.peers.on_hello(link, hello) {
+        if let Err(reason) = self.check_link(&hello).and_then(|()| self.peers.on_hello(link, hello))
+        {
             return self.close(link, reason);
         }
         let had_group = self.identity.group.is_some();
@@ -221,7 +224,7 @@ impl<M: StateMachine> Host<M> {
     /// Pings all peers, and closes the links of silent ones.
     pub(super) fn check_links(&mut self) {
         let frame = self.journal.log.durable_through();
-        self.peers.broadcast(&Packet::Ping { frame, is_disk_full: self.journal.is_full() });
+        self.peers.broadcast(&Packet::Ping { frame, is_disk_full: self.is_disk_full() });
         for link in self.peers.silent(self.now, SILENCE_TIMEOUTS * self.settings.election_micros) {
             self.close(link, "the link is silent".to_owned());
         }
@@ -237,7 +240,8 @@ impl<M: StateMachine> Host<M> {
     fn hello(&self) -> Packet {
         let identity = self.identity.clone();
         let founders = self.settings.founders.clone();
-        Packet::Hello(Box::new(Hello { run: self.run, identity, founders, protocol: PROTOCOL }))
+        let Versions { protocol, commands: version } = self.settings.versions;
+        Packet::Hello(Box::new(Hello { run: self.run, identity, founders, protocol, version }))
     }
 }
 
@@ -245,13 +249,14 @@ impl<M: StateMachine> Host<M> {
 mod tests {
     use std::io::{self, Read};
     use std::ops::RangeInclusive;
+    use std::sync::atomic::AtomicBool;
 
     use flotilla_raft::{Entry, Index, Payload, Term};
     use flotilla_storage::{MemoryDisk, Options};
 
-    use super::super::{Event, FrameOutcome};
+    use super::super::{AnyMachine, Event, FrameOutcome, Job};
     use super::*;
-    use crate::{COMMAND_BYTES_MAX, Cause, Config, Snapshot};
+    use crate::{COMMAND_BYTES_MAX, Cause, Config, Snapshot, StateMachine};
 
     struct Stateless;
 
@@ -272,7 +277,27 @@ mod tests {
     fn sole_founder() -> Host<Stateless> {
         let config = Config::new("", "a:1", ["a:1"]);
         let options = Options { segment_bytes: 256 << 10, ..Options::default() };
-        Host::recover(&config, options, &mut MemoryDisk::new(), Stateless, 1).expect("a blank disk")
+        let machine = AnyMachine::in_memory(Stateless);
+        Host::recover(&config, options, &mut MemoryDisk::new(), machine, 1).expect("a blank disk")
+    }
+
+    /// Runs turns in which all writes succeed, and the machine's tasks too if it `applies`.
+    fn run_turns(host: &mut Host<Stateless>, applies: bool) {
+        for _ in 0..6 {
+            let outputs: Vec<_> = host.end_turn().collect();
+            for output in outputs {
+                match output {
+                    Output::Write(frame) => {
+                        host.on_event(Event::Written(frame, FrameOutcome::Durable));
+                    }
+                    Output::Run(job @ Job::Machine(..)) if applies => {
+                        let done = job.run(&mut MemoryDisk::new(), &AtomicBool::new(false));
+                        host.on_event(Event::Done(done));
+                    }
+                    _ => {}
+                }
+            }
+        }
     }
 
     /// Returns entries of 4 MiB, which share their memory and have no readable command.
@@ -305,7 +330,7 @@ mod tests {
         host.on_message(append(0, 0, 17));
         host.on_message(append(17, 1, 18));
         assert_eq!(host.raft.last_index(), Index(17));
-        host.apply();
+        run_turns(&mut host, true);
         host.on_message(append(17, 1, 18));
         assert_eq!(host.raft.last_index(), Index(18));
     }
@@ -313,17 +338,12 @@ mod tests {
     #[test]
     fn leader_with_a_long_backlog_refuses_batches() {
         let mut host = sole_founder();
-        // These turns suffice for the election and for the commit of the leader's no-op.
-        for _ in 0..5 {
-            let outputs: Vec<_> = host.end_turn().collect();
-            for output in outputs {
-                if let Output::Write(frame) = output {
-                    host.on_event(Event::Written(frame, FrameOutcome::Durable));
-                }
-            }
+        run_turns(&mut host, false);
+        // These entries have 64 MiB, and the log counts some more bytes for each.
+        for entry in long_entries(1..=16) {
+            assert_eq!(host.append(entry.payload), Ok(()));
+            run_turns(&mut host, false);
         }
-        assert_eq!(host.append(Payload::default()), Ok(()));
-        host.applier.on_committed(long_entries(2..=18));
         assert_eq!(host.append(Payload::default()), Err(Cause::Overloaded));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | tag | packet | fields |
 //! |---|---|---|
-//! | 1 | hello | run: number, the [`Identity`], founders: list, protocol: number |
+//! | 1 | hello | run: number, the [`Identity`], founders: list, protocol, version: numbers |
 //! | 2 | seen | run, frame: numbers |
 //! | 3 | ping | frame: number, disk is full: flag |
 //! | 4 | a message or a signal of Raft | as in [`flotilla_raft::codec`] |
@@ -18,6 +18,7 @@
 //! | 11 | chunk | name, number, CRC: numbers, content: bytes |
 //! | 12 | have | name, session, first missing, bits above: numbers |
 //! | 13, 14 | durable, refused snapshot | name |
+//! | 20 | digest | index, digest: numbers |
 //!
 //! A list is a count and that many addresses as bytes. A name is index, term and digest. A cause is
 //! its position in [`CAUSES`], or the next number and a text.
@@ -41,6 +42,7 @@ use flotilla_raft::codec::{self, DecodeError, Decoded, Reader, put_bytes, put_nu
 use flotilla_raft::{Configuration, Index, Message, Payload, Signal, SnapshotMeta, Term};
 
 use super::Change;
+use super::control::Versions;
 use super::identity::Identity;
 use crate::{COMMAND_BYTES_MAX, Cause};
 
@@ -64,6 +66,7 @@ const CHUNK: u8 = 11;
 const HAVE: u8 = 12;
 const DURABLE: u8 = 13;
 const REFUSED_SNAPSHOT: u8 = 14;
+const DIGEST: u8 = 20;
 
 /// The causes without fields that a leader sends. Their order is part of the format.
 const CAUSES: [Cause; 5] =
@@ -109,6 +112,11 @@ pub(super) enum Packet {
     },
     /// A part of a snapshot's transfer.
     Chunk(ChunkMessage),
+    /// The digest of the sender's state after the entry at `index`.
+    Digest {
+        index: Index,
+        digest: u64,
+    },
 }
 
 /// The introduction of a replica.
@@ -121,6 +129,15 @@ pub(super) struct Hello {
     pub(super) founders: Vec<String>,
     /// The sender's [`PROTOCOL`]; 0 for release 0.5.0.
     pub(super) protocol: u64,
+    /// The version of the user's commands in the sender's settings.
+    pub(super) version: u32,
+}
+
+impl Hello {
+    /// The highest versions that the sender can apply.
+    pub(super) fn versions(&self) -> Versions {
+        Versions { protocol: self.protocol, commands: self.version }
+    }
 }
 
 /// The last durable frame of a replica's log, and the run that has reported it.
@@ -157,7 +174,7 @@ impl Packet {
                 put_head(out, HELLO, &[hello.run]);
                 hello.identity.encode(out);
                 put_list(out, &hello.founders);
-                put_number(out, hello.protocol);
+                hello.versions().encode(out);
             }
             Self::Seen(Progress { run, frame }) => put_head(out, SEEN, &[*run, *frame]),
             Self::Ping { frame, is_disk_full } => {
@@ -197,6 +214,7 @@ impl Packet {
                 }
             }
             Self::Chunk(message) => put_chunk_message(out, message),
+            Self::Digest { index, digest } => put_head(out, DIGEST, &[index.0, *digest]),
         }
     }
 
@@ -218,12 +236,7 @@ impl Packet {
 
     fn decode_fields(reader: &mut Reader<'_>, body: &Arc<Vec<u8>>) -> Result<Self, DecodeError> {
         Ok(match reader.byte("kind of packet")? {
-            HELLO => Self::Hello(Box::new(Hello {
-                run: reader.number("run")?,
-                identity: Identity::decode(reader)?,
-                founders: take_list(reader)?,
-                protocol: if reader.is_empty() { 0 } else { reader.number("protocol")? },
-            })),
+            HELLO => Self::Hello(Box::new(take_hello(reader)?)),
             SEEN => {
                 Self::Seen(Progress { run: reader.number("run")?, frame: reader.number("frame")? })
             }
@@ -256,6 +269,10 @@ impl Packet {
                 id: reader.number("request")?,
                 result: if reader.flag("result")? { Err(take_cause(reader)?) } else { Ok(()) },
             },
+            DIGEST => Self::Digest {
+                index: Index(reader.number("index")?),
+                digest: reader.number("digest")?,
+            },
             tag => Self::Chunk(take_chunk_message(reader, tag, body)?),
         })
     }
@@ -266,6 +283,15 @@ fn put_head(out: &mut Vec<u8>, tag: u8, numbers: &[u64]) {
     for &number in numbers {
         put_number(out, number);
     }
+}
+
+fn take_hello(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
+    let run = reader.number("run")?;
+    let identity = Identity::decode(reader)?;
+    let founders = take_list(reader)?;
+    let Versions { protocol, commands: version } =
+        if reader.is_empty() { Versions::default() } else { Versions::decode(reader)? };
+    Ok(Hello { run, identity, founders, protocol, version })
 }
 
 fn put_list(out: &mut Vec<u8>, addresses: &[String]) {
@@ -400,7 +426,8 @@ mod tests {
         let bytes = Payload::new(vec![1, 2, 3]);
         let body = Body::TimeoutNow;
         let number = ChunkNumber(1);
-        let hello = Hello { run: 4, identity, founders: list.clone(), protocol: PROTOCOL };
+        let hello =
+            Hello { run: 4, identity, founders: list.clone(), protocol: PROTOCOL, version: 2 };
         vec![
             Packet::Hello(Box::new(hello)),
             Packet::Seen(Progress { run: 4, frame: 300 }),
@@ -425,6 +452,7 @@ mod tests {
             }),
             Packet::Chunk(ChunkMessage::Durable { name }),
             Packet::Chunk(ChunkMessage::Refused { name }),
+            Packet::Digest { index: Index(9), digest: 300 },
         ]
     }
 

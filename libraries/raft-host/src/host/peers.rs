@@ -213,6 +213,11 @@ impl Peers {
         self.link_at(address)?.hello.as_deref()
     }
 
+    /// The hello of a replica of the group, if that replica has a link.
+    pub(super) fn hello_of(&self, replica: ReplicaId) -> Option<&Hello> {
+        self.links[&self.route(replica)?].hello.as_deref()
+    }
+
     pub(super) fn hellos(&self) -> impl Iterator<Item = &Hello> {
         self.links.values().filter_map(|link| link.hello.as_deref())
     }

@@ -32,7 +32,9 @@ pub(crate) enum Freshness {
 pub(crate) struct View<'a, M> {
     pub(crate) machine: &'a M,
     /// The machine has the state after this entry.
-    pub(super) applied: Index,
+    pub(crate) applied: Index,
+    /// The group's version at that entry.
+    pub(crate) version: u32,
     /// The id of the Raft group; 0 without a group.
     pub(super) group: u64,
 }
@@ -126,14 +128,14 @@ impl<M> Reads<M> {
         }
     }
 
-    /// Runs the rounds whose index is applied.
-    pub(super) fn run(&mut self, machine: &M, applied: Index, group: u64) {
+    /// Takes the queries of the rounds whose index is applied. The caller must run them.
+    pub(super) fn take_ready(&mut self, applied: Index) -> Vec<Query<M>> {
+        let mut queries = Vec::new();
         while let Some((_, round)) = self.ready.pop_front_if(|(index, _)| *index <= applied) {
-            self.waiting -= round.queries.len();
-            for query in round.queries {
-                query(Ok(View { machine, applied, group }));
-            }
+            queries.extend(round.queries);
         }
+        self.waiting -= queries.len();
+        queries
     }
 
     /// Fails the rounds whose deadline is at or before `time`. The reads of this turn have no

@@ -12,37 +12,39 @@
 
 use flotilla_raft::chunks::Session;
 use flotilla_raft::codec::Reader;
-use flotilla_raft::{ForcedRecovery, Index, Input, SplitMix64, Term, Time, Write};
+use flotilla_raft::{ForcedRecovery, Index, Input, Recovered, SplitMix64, Term, Time, Write};
 use flotilla_shard::ShardId;
 use flotilla_storage::{
     Disk, DiskError, FrameWrite, Log, Options, RecoveredLane, Recovery, SnapshotReader, examine,
 };
 
+use super::compaction::Newest;
 use super::identity::{DiskId, Identity};
 use super::journal::{GROUP, Journal};
+use super::ledger::Ledger;
 use super::network::OUTDATED;
-use super::sessions::Sessions;
 use super::settings::fill_first_configuration;
-use super::snapshot_file::{RestoreError, restore};
+use super::snapshot_file::has_state;
+use super::state::State;
 use super::{
-    Applier, Changes, Compaction, Host, Leading, Peers, Phase, Proposals, Reads, Settings, Timers,
-    Transfers,
+    AnyMachine, Applier, Changes, Compaction, Digests, Host, Leading, Peers, Phase, Proposals,
+    Reads, Settings, Timers, Transfers,
 };
-use crate::{Config, Failure, StateMachine, Survivor};
+use crate::{Config, Failure, Survivor};
 
-impl<M: StateMachine> Host<M> {
+impl<M: Send + 'static> Host<M> {
     /// Creates a host from the files on `disk`, at time zero. `seed` must be random.
     pub(crate) fn recover(
         config: &Config,
         options: Options,
         disk: &mut dyn Disk,
-        mut machine: M,
+        machine: AnyMachine<M>,
         seed: u64,
     ) -> Result<Self, Failure> {
         let mut random = SplitMix64::new(seed);
         let settings = Settings::new(config);
-        let (recovery, mut lane) =
-            Recovery::read(disk, options, random.draw()).map_err(Failure::of_recovery)?;
+        let (recovery, mut lane) = Recovery::read_without_payloads(disk, options, random.draw())
+            .map_err(Failure::of_recovery)?;
         let stored = stored_identity(&lane)?;
         check_intact(&lane, stored.as_ref())?;
         if let Some(identity) = &stored {
@@ -56,14 +58,19 @@ impl<M: StateMachine> Host<M> {
             group: None,
         });
 
-        let sessions = restore_machine(disk, &lane, &mut machine)?;
+        let state = State::open(machine, identity.disk, settings.versions)?;
         let recovered = lane.shards.remove(&GROUP).unwrap_or_default();
-        let snapshot = recovered.snapshot.index;
-        let raft = settings.core(&identity, recovered, random.draw(), Time(0));
-        let damage = match &sessions {
-            Err(damage) => Some(damage.clone()),
-            Ok(_) => (raft.damaged() > 0).then(|| describe_damage(&lane)),
-        };
+        let start = recovered.snapshot.clone();
+        let (newest, unusable) = describe_start(disk, &lane, start.index);
+        let resumes = state.ledger.index >= start.index;
+        if resumes {
+            check_in_log(&state.ledger, &recovered)?;
+        }
+        let mut raft = settings.core(&identity, recovered, random.draw(), Time(0));
+        raft.resume_after(state.ledger.index.max(start.index));
+        let lost_state = unusable.filter(|_| !resumes);
+        let is_state_lost = lost_state.is_some();
+        let damage = lost_state.or_else(|| (raft.damaged() > 0).then(|| describe_damage(&lane)));
         if let Some(damage) = damage {
             // No other member could supply a copy.
             if raft.configuration().members() == [raft.id()] {
@@ -77,21 +84,22 @@ impl<M: StateMachine> Host<M> {
             // No peer may learn of a disk id that a crash could take back.
             write_now(&mut log, disk, &identity, &[]).map_err(Failure::of_disk)?;
         }
-        let snapshot_bytes = lane.snapshots.get(&GROUP).map_or(0, |file| file.bytes);
         let mut host = Self {
             now: Time(0),
             phase: Phase::Running,
+            is_starting: false,
             timers: Timers::default(),
             run: random.draw(),
             recovered_frame: lane.durable_through,
             last_id: 0,
             heard_commit: Index(0),
             identity,
-            raft,
             effects: Vec::new(),
             peers: Peers::default(),
-            applier: Applier::new(machine, sessions.ok(), snapshot),
-            compaction: Compaction::new(snapshot, snapshot_bytes, log.live_bytes()),
+            compaction: Compaction::new(state.is_on_disk(), newest, log.live_bytes()),
+            applier: Applier::new(state, raft.commit_index()),
+            raft,
+            digests: Digests::default(),
             // The session must exceed all of earlier runs, and rises with each file that the
             // receiver begins. Each start raises the log's sequence by more than that.
             transfers: Transfers::new(Session(log.sequence())),
@@ -104,9 +112,12 @@ impl<M: StateMachine> Host<M> {
             settings,
             random,
         };
-        // The snapshot is damaged, so the core must fetch another.
-        if host.applier.state().is_none() {
+        if is_state_lost {
+            // The core must fetch another snapshot.
             host.step(Input::StateLost);
+        } else if !resumes {
+            host.is_starting = true;
+            host.restore(&start);
         }
         // A sole founder waits for no peer.
         host.found_if_ready();
@@ -163,21 +174,37 @@ fn describe_damage(lane: &RecoveredLane) -> String {
     }
 }
 
-/// Restores the snapshot at which the log begins. The inner error describes a damaged snapshot.
-fn restore_machine(
+/// Describes the file at which the log begins. Also returns the reason why a machine could not get
+/// its state from that file, if one is known without reading it all.
+fn describe_start(
     disk: &mut dyn Disk,
     lane: &RecoveredLane,
-    machine: &mut impl StateMachine,
-) -> Result<Result<Sessions, String>, Failure> {
+    index: Index,
+) -> (Newest, Option<String>) {
+    let damaged = Newest { index, is_damaged: true, ..Newest::default() };
     if let Some(error) = lane.lost_snapshots.get(&GROUP) {
-        return Ok(Err(error.to_string()));
+        return (damaged, Some(error.to_string()));
     }
-    let Some(file) = lane.snapshots.get(&GROUP) else { return Ok(Ok(Sessions::default())) };
-    match restore(disk, file, machine) {
-        Ok(sessions) => Ok(Ok(sessions)),
-        Err(RestoreError::Damaged(error)) => Ok(Err(error.to_string())),
-        Err(RestoreError::Fatal(failure)) => Err(failure),
+    let Some(file) = lane.snapshots.get(&GROUP) else { return (Newest::default(), None) };
+    match has_state(disk, file) {
+        Ok(has_state) => {
+            let lacks = || format!("the state machine's own files lack the entries up to {index}");
+            let newest = Newest { index, bytes: file.bytes, has_state, is_damaged: false };
+            (newest, (!has_state).then(lacks))
+        }
+        Err(error) => (damaged, Some(error.to_string())),
     }
+}
+
+/// Fails unless the log has the last entry that a machine on disk has applied. The machine would
+/// otherwise skip other entries with those indexes.
+fn check_in_log(ledger: &Ledger, recovered: &Recovered) -> Result<(), Failure> {
+    let Ledger { index, term, .. } = *ledger;
+    let is_start = (recovered.snapshot.index, recovered.snapshot.term) == (index, term);
+    if is_start || recovered.entries.iter().any(|it| (it.index, it.term) == (index, term)) {
+        return Ok(());
+    }
+    Err(Failure::Damaged(format!("it lacks entry {index}, which the state machine has applied")))
 }
 
 /// Makes an identity and these writes durable, and then attests their frame with an empty one.

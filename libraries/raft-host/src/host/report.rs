@@ -7,9 +7,9 @@
 use flotilla_raft::ReplicaId;
 
 use super::Host;
-use crate::{Cause, Member, Problem, StateMachine, Status};
+use crate::{Cause, Member, Problem, Status};
 
-impl<M: StateMachine> Host<M> {
+impl<M: Send + 'static> Host<M> {
     pub(crate) fn status(&self) -> Status {
         let core = self.raft.status();
         let configuration = self.raft.configuration();
@@ -52,7 +52,7 @@ impl<M: StateMachine> Host<M> {
             Cause::NotMember
         } else if self.is_repairing() {
             Cause::Repairing
-        } else if self.journal.is_full() {
+        } else if self.is_disk_full() {
             Cause::DiskFull
         } else if self.reachable_leader().is_none() {
             Cause::NoLeader
@@ -79,6 +79,8 @@ impl<M: StateMachine> Host<M> {
                 None => hello.founders == *founders,
             };
             (!agrees).then_some(Problem::OtherGroup)
+        } else if fellow == id && id.is_some_and(|id| self.digests.differ(self.raft.id(), id)) {
+            Some(Problem::Diverged)
         } else if fellow == id {
             link.is_disk_full.then_some(Problem::DiskFull)
         } else if fellow.is_none() && hello.identity.group.is_some() {
@@ -102,7 +104,7 @@ impl<M: StateMachine> Host<M> {
         } else if self.is_repairing() {
             Some(Problem::Repairing)
         } else {
-            self.journal.is_full().then_some(Problem::DiskFull)
+            self.is_disk_full().then_some(Problem::DiskFull)
         }
     }
 

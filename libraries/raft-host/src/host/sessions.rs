@@ -8,23 +8,40 @@
 //! index, a batch without a record is new. Otherwise the batch may have been applied, and is
 //! refused.
 //!
+//! The replies have a limit too, at which the table follows the group's rule of [`Eviction`].
+//!
 //! Invariant: the table is a function of the applied entries, so its limits are part of the format.
 //!
 //! In a snapshot, the table is `evicted_through` and a count. Each session follows as its id,
 //! `used_at`, `complete_since`, `floor` and a count, and each of its batches as a number and bytes.
+//! A reply that the table has dropped has no bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_raft::Index;
 use flotilla_raft::codec::{DecodeError, Reader, put_bytes, put_number};
+use flotilla_raft::{Index, Payload};
 
-use super::batch::{Header, items};
+use super::batch::Header;
 
 /// The table evicts sessions beyond this number. Replicas with different limits would refuse
 /// different batches, and so diverge.
 const SESSIONS_MAX: usize = 1 << 16;
-/// The table also evicts sessions while all replies together are longer than this.
+/// The table also evicts while all replies together are longer than this.
 const REPLY_BYTES_MAX: usize = 64 << 20;
+/// A batch's replies up to this length stay as long as their session. One such batch in each
+/// session takes a quarter of [`REPLY_BYTES_MAX`].
+const SHORT_BYTES_MAX: usize = 256;
+/// About the encoded size of a session without its replies.
+const SESSION_BYTES: usize = 32;
+
+/// The way in which the table makes room for replies, least recently used first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Eviction {
+    /// The rule of protocol 0, under which a long reply makes the table refuse new batches.
+    WholeSessions,
+    /// The table drops only long replies, and still knows that their batches were applied.
+    LongReplies,
+}
 
 /// The most recently used sessions.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,6 +49,8 @@ pub(crate) struct Sessions {
     by_id: BTreeMap<u64, Session>,
     /// Each session's id, by its `used_at`. An entry has one batch, so these indexes differ.
     by_last_use: BTreeMap<Index, u64>,
+    /// The `used_at` of the sessions that have a long reply.
+    with_long_replies: BTreeSet<Index>,
     /// The last use of the last evicted session.
     evicted_through: Index,
     /// The total length of all sessions' replies.
@@ -47,32 +66,38 @@ struct Session {
     /// The highest floor in the session's batches. No batch below it is applied.
     floor: u64,
     /// The replies of each batch, by its number.
-    replies: BTreeMap<u64, Vec<u8>>,
+    replies: BTreeMap<u64, Payload>,
+}
+
+impl Session {
+    fn has_long_reply(&self) -> bool {
+        self.replies.values().any(|replies| replies.len() > SHORT_BYTES_MAX)
+    }
 }
 
 impl Sessions {
-    /// Applies the commands of the entry at `index`, unless an earlier entry had the same batch.
-    /// Returns the replies, each a length and that many bytes. Returns `None`, and applies nothing,
-    /// if the table can't tell whether the batch was applied. `index` must rise with each call.
-    pub(super) fn apply(
+    /// Calls `apply` for the batch at `index`, unless an earlier entry had the same batch. Returns
+    /// the replies, each a length and that many bytes. Returns `None`, and applies nothing, if the
+    /// table can't tell whether the batch was applied. `index` must rise with each call. After an
+    /// error, the table is invalid.
+    pub(super) fn apply<E>(
         &mut self,
         index: Index,
         header: Header,
-        commands: &[u8],
-        mut apply: impl FnMut(&[u8]) -> Vec<u8>,
-    ) -> Option<&[u8]> {
-        // Evicting first, and not last, lets this entry's replies reach their callers even if they
-        // exceed the limit.
-        self.evict();
+        eviction: Eviction,
+        apply: impl FnOnce() -> Result<Payload, E>,
+    ) -> Result<Option<Payload>, E> {
+        self.evict(eviction);
         let Header { id, floor, since } = header;
         // The batch's session may have been evicted, with the record of an earlier copy.
         if !self.by_id.contains_key(&id.session) && since < self.evicted_through {
-            return None;
+            return Ok(None);
         }
         // An evicted session of this id may have had batches up to `evicted_through`.
         let new = Session { complete_since: self.evicted_through, ..Session::default() };
         let session = self.by_id.entry(id.session).or_insert(new);
         self.by_last_use.remove(&session.used_at);
+        self.with_long_replies.remove(&session.used_at);
         self.by_last_use.insert(index, id.session);
         session.used_at = index;
 
@@ -85,42 +110,57 @@ impl Sessions {
         // The record of this batch, if it had one, went with the floor or with an eviction.
         let may_be_forgotten = id.number < session.floor || since < session.complete_since;
         if !may_be_forgotten && !session.replies.contains_key(&id.number) {
-            let mut replies = Vec::new();
-            items(commands).for_each(|command| put_bytes(&mut replies, &apply(command)));
+            let replies = apply()?;
             self.reply_bytes += replies.len();
             session.replies.insert(id.number, replies);
         }
-        session.replies.get(&id.number).map(Vec::as_slice)
+        if session.has_long_reply() {
+            self.with_long_replies.insert(index);
+        }
+        Ok(session.replies.get(&id.number).cloned())
     }
 
-    /// Evicts the least recently used sessions until the table is within its limits.
-    fn evict(&mut self) {
+    /// Brings the table within its limits.
+    fn evict(&mut self, eviction: Eviction) {
+        while eviction == Eviction::LongReplies
+            && self.reply_bytes > REPLY_BYTES_MAX
+            && let Some(used_at) = self.with_long_replies.pop_first()
+        {
+            let session = self.by_id.get_mut(&self.by_last_use[&used_at]);
+            let replies = session.expect("both maps have the same sessions").replies.values_mut();
+            for long in replies.filter(|replies| replies.len() > SHORT_BYTES_MAX) {
+                self.reply_bytes -= std::mem::take(long).len();
+            }
+        }
         while self.by_id.len() > SESSIONS_MAX || self.reply_bytes > REPLY_BYTES_MAX {
             let (used_at, id) = self.by_last_use.pop_first().expect("a full table has a session");
             let session = self.by_id.remove(&id).expect("both maps have the same sessions");
-            self.reply_bytes -= session.replies.values().map(Vec::len).sum::<usize>();
+            self.with_long_replies.remove(&used_at);
+            self.reply_bytes -= session.replies.values().map(Payload::len).sum::<usize>();
             self.evicted_through = used_at;
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        put_number(&mut out, self.evicted_through.0);
-        put_number(&mut out, self.by_id.len() as u64);
-        for (&id, Session { used_at, complete_since, floor, replies }) in &self.by_id {
-            for number in [id, used_at.0, complete_since.0, *floor, replies.len() as u64] {
-                put_number(&mut out, number);
-            }
-            for (&number, bytes) in replies {
-                put_number(&mut out, number);
-                put_bytes(&mut out, bytes);
-            }
-        }
-        out
+    /// About the length of the encoded table.
+    pub(super) fn approximate_bytes(&self) -> usize {
+        self.by_id.len() * SESSION_BYTES + self.reply_bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader: Reader<'_> = Reader::new(bytes);
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_number(out, self.evicted_through.0);
+        put_number(out, self.by_id.len() as u64);
+        for (&id, Session { used_at, complete_since, floor, replies }) in &self.by_id {
+            for number in [id, used_at.0, complete_since.0, *floor, replies.len() as u64] {
+                put_number(out, number);
+            }
+            for (&number, bytes) in replies {
+                put_number(out, number);
+                put_bytes(out, bytes.bytes());
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let evicted_through = Index(reader.number("last eviction")?);
         let mut table = Self { evicted_through, ..Self::default() };
         // The 5 here and the 2 below count fields, each of which takes at least a byte.
@@ -136,19 +176,21 @@ impl Sessions {
                 let number = reader.number("batch")?;
                 let replies = reader.bytes("replies")?;
                 table.reply_bytes += replies.len();
-                session.replies.insert(number, replies.to_vec());
+                session.replies.insert(number, Payload::new(replies.to_vec()));
+            }
+            if session.has_long_reply() {
+                table.with_long_replies.insert(session.used_at);
             }
             table.by_last_use.insert(session.used_at, id);
             table.by_id.insert(id, session);
         }
-        reader.finish()?;
         Ok(table)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::batch::BatchId;
+    use super::super::batch::{BatchId, items};
     use super::*;
 
     /// A table whose machine replies with the number of commands that it has applied.
@@ -158,19 +200,24 @@ mod tests {
         index: Index,
         applied: u8,
         padding: usize,
+        has_protocol_0: bool,
     }
 
     impl Counter {
         fn apply(&mut self, session: u64, number: u64, floor: u64, since: u64) -> Option<u8> {
             self.index = self.index.next();
             let header = Header { id: BatchId { session, number }, floor, since: Index(since) };
-            let replies = self.sessions.apply(self.index, header, &[0], |_| {
+            let eviction =
+                if self.has_protocol_0 { Eviction::WholeSessions } else { Eviction::LongReplies };
+            let replies = self.sessions.apply(self.index, header, eviction, || {
                 self.applied = self.applied.wrapping_add(1);
                 let mut reply = vec![0; 1 + self.padding];
                 reply[0] = self.applied;
-                reply
+                let mut replies = Vec::new();
+                put_bytes(&mut replies, &reply);
+                Ok::<_, ()>(Payload::new(replies))
             });
-            Some(items(replies?).next().expect("one command has one reply")[0])
+            Some(items(replies.expect("no error")?.bytes()).next()?[0])
         }
     }
 
@@ -179,7 +226,9 @@ mod tests {
         let mut counter = Counter::default();
         assert_eq!(counter.apply(7, 1, 0, 0), Some(1));
         assert_eq!(counter.apply(7, 0, 0, 0), Some(2), "batches may overtake each other");
-        let restored = Sessions::decode(&counter.sessions.encode()).expect("an encoded table");
+        let mut bytes = Vec::new();
+        counter.sessions.encode(&mut bytes);
+        let restored = Sessions::decode(&mut Reader::new(&bytes)).expect("an encoded table");
         assert_eq!(restored, counter.sessions);
         counter.sessions = restored;
         assert_eq!(counter.apply(7, 1, 0, 0), Some(1));
@@ -196,8 +245,21 @@ mod tests {
     }
 
     #[test]
+    fn long_reply_is_dropped_alone_and_its_batch_is_not_applied_again() {
+        let mut counter = Counter::default();
+        assert_eq!(counter.apply(6, 0, 0, 0), Some(1));
+        counter.padding = REPLY_BYTES_MAX;
+        assert_eq!(counter.apply(7, 0, 0, 0), Some(2));
+        counter.padding = 0;
+        assert_eq!([counter.apply(7, 0, 0, 0), counter.apply(6, 0, 0, 0)], [None, Some(1)]);
+        assert_eq!([counter.apply(7, 1, 0, 0), counter.apply(8, 0, 0, 0)], [Some(3), Some(4)]);
+        assert_eq!(counter.sessions.reply_bytes, 6);
+    }
+
+    #[test]
     fn batch_of_an_evicted_session_is_not_applied_again() {
-        let mut counter = Counter { padding: REPLY_BYTES_MAX, ..Counter::default() };
+        let mut counter =
+            Counter { padding: REPLY_BYTES_MAX, has_protocol_0: true, ..Counter::default() };
         assert_eq!(counter.apply(7, 0, 0, 0), Some(1));
         counter.padding = 0;
         assert_eq!(counter.apply(7, 0, 0, 0), None);

@@ -4,11 +4,16 @@
 
 use flotilla_raft::{Raft, Recovered, ReplicaId, Time};
 
+use super::control::Versions;
 use super::identity::Identity;
+use super::packet::PROTOCOL;
 use crate::Config;
 
-/// A leader whose disk or state machine stalls for this many election timeouts steps down.
+/// A leader whose disk stalls for this many election timeouts steps down.
 const STALL_TIMEOUTS: u64 = 4;
+/// The core keeps this many bytes of applied entries in memory, for followers that lag. It passes
+/// as many to the applier, and keeps as many behind those. All other entries are only on disk.
+const WINDOW_BYTES: usize = 4 << 20;
 /// Reads need not wait for the round before theirs, which matters between distant replicas.
 const OPEN_READ_ROUNDS_MAX: usize = 4;
 
@@ -23,6 +28,9 @@ pub(super) struct Settings {
     /// interval.
     pub(super) deferral_micros: u64,
     pub(super) snapshot_after_bytes: u64,
+    /// The highest versions that this replica can apply.
+    pub(super) versions: Versions,
+    pub(super) digest_micros: u64,
 }
 
 impl Settings {
@@ -38,6 +46,8 @@ impl Settings {
             deferral_micros: config.deferred_replication.min(config.election_timeout).as_micros()
                 as u64,
             snapshot_after_bytes: config.snapshot_after_bytes,
+            versions: Versions { protocol: PROTOCOL, commands: config.version },
+            digest_micros: config.digest_interval.as_micros().try_into().unwrap_or(u64::MAX),
         }
     }
 
@@ -55,11 +65,14 @@ impl Settings {
             election_timeout: self.election_micros,
             heartbeat_interval: self.heartbeat_micros,
             stall_timeout: STALL_TIMEOUTS * self.election_micros,
+            max_window_bytes: WINDOW_BYTES,
             // The first founder leads a new group without waiting for an election timeout.
             campaign_at_start: id == ReplicaId(1),
             ..flotilla_raft::Config::new(id, seed)
         };
         let mut raft = Raft::new(config, recovered, now);
+        raft.load_payloads_on_demand();
+        raft.set_max_unapplied_bytes(WINDOW_BYTES);
         raft.set_open_rounds_max(OPEN_READ_ROUNDS_MAX);
         raft
     }

@@ -21,7 +21,6 @@ use super::jobs::StoredChunk;
 use super::journal::GROUP;
 use super::packet::Packet;
 use super::{Host, Job, Output};
-use crate::StateMachine;
 
 /// The transfers from and to this replica.
 pub(super) struct Transfers {
@@ -64,21 +63,21 @@ impl Transfers {
     }
 }
 
-impl<M: StateMachine> Host<M> {
+impl<M: Send + 'static> Host<M> {
     /// Begins to send a snapshot. If none is recent enough, takes one for the core's next request.
     pub(super) fn send_snapshot(&mut self, to: ReplicaId, at_least: Index, term: Term) {
         if let Some(former) = self.transfers.sending.remove(&to) {
             self.journal.log.release_snapshot(&former.file.name);
         }
-        let index = self.compaction.covering(at_least);
-        let Some(file) = index.and_then(|index| self.journal.log.snapshot_at(GROUP, index)) else {
-            self.compaction.want();
-            return self.transfers.failed.push(to);
-        };
         // Without a link, or with a full disk, the replica could not take the file.
         if !self.peers.is_fit(to) {
             return self.transfers.failed.push(to);
         }
+        let index = self.compaction.covering(at_least);
+        let Some(file) = index.and_then(|index| self.journal.log.snapshot_at(GROUP, index)) else {
+            self.compaction.request();
+            return self.transfers.failed.push(to);
+        };
         let file = file.clone();
         self.journal.log.hold_snapshot(&file.name);
         let outline = self.transfers.outline.as_ref().filter(|(name, _)| *name == file.name);
@@ -135,6 +134,9 @@ impl<M: StateMachine> Host<M> {
 
     /// Runs the due tasks of all senders, and reports the transfers that have ended.
     pub(super) fn poll_senders(&mut self) {
+        if !self.transfers.sending.is_empty() {
+            self.keep_snapshot();
+        }
         let mut ended = Vec::new();
         for (&to, Sending { file, sender, .. }) in &mut self.transfers.sending {
             let Some(sender) = sender else { continue };

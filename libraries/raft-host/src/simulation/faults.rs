@@ -44,7 +44,7 @@ impl Operator {
         let micros = world.random.below(1500 * MILLISECOND);
         let links = world.links_of(node);
         let link = links.get(world.random.below(links.len() as u64) as usize).copied();
-        match world.random.below(24) {
+        match world.random.below(28) {
             0 | 1 => world.crash(node, false),
             2 => world.crash(node, true),
             3 => (0..NODES).for_each(|node| world.crash(node, true)),
@@ -59,6 +59,10 @@ impl Operator {
             14 => self.rot(world),
             15 if !self.is_unsettled => self.choose_members(world),
             16 | 17 => heal(world),
+            18 => world.nodes[node].busy_until = world.now + micros,
+            19 => world.nodes[node].files.iter().for_each(|files| files.lock().fails_late = true),
+            // Each node gets the new program at its next start.
+            20 => world.nodes.iter_mut().for_each(|node| node.config.version += 1),
             _ => (0..NODES).for_each(|node| world.start(node)),
         }
     }
@@ -68,7 +72,7 @@ impl Operator {
     pub(super) fn attend(&mut self, world: &mut World) -> bool {
         for node in 0..NODES {
             match &world.nodes[node].failure {
-                None | Some(Failure::DiskFull(_)) => {}
+                None | Some(Failure::DiskFull(_) | Failure::Version(_)) => {}
                 Some(Failure::Damaged(_)) if node == self.fragile => self.wipe(world, node),
                 Some(failure) => panic!("node {node}: {failure}"),
             }
@@ -78,7 +82,10 @@ impl Operator {
             self.pending = None;
             match result {
                 Ok(()) if self.members().all(|node| is_member(world, node)) => self.settle(world),
-                Err(error) => self.empty_removed(world, error.cause()),
+                Err(error) => {
+                    self.empty_removed(world, error.cause());
+                    stop_outdated(world, error.cause());
+                }
                 Ok(()) => {}
             }
         } else if self.is_unsettled {
@@ -151,6 +158,14 @@ impl Operator {
             let offset = (world.random.below(size) & !4095) + world.random.below(200);
             node.disk.flip(&name, offset, 0);
         }
+    }
+}
+
+/// Stops a replica whose program is too old to be added.
+fn stop_outdated(world: &mut World, cause: &Cause) {
+    let is_named = |&node: &usize| cause.to_string().contains(&format!("{} has", address(node)));
+    if let Some(node) = (0..NODES).find(is_named) {
+        world.crash(node, false);
     }
 }
 

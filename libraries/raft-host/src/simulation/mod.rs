@@ -5,6 +5,8 @@
 
 mod clients;
 mod faults;
+mod files;
+mod machines;
 mod stories;
 mod table;
 mod world;
@@ -62,7 +64,9 @@ fn one_seed_gives_one_run() {
 }
 
 fn run(seed: u64, tally: &mut Tally) {
-    let mut world = World::new(seed);
+    // A third of the runs each: machines in memory, machines on disk, and both kinds in one group.
+    let is_on_disk = |node: usize| [false, true, node.is_multiple_of(2)][(seed % 3) as usize];
+    let mut world = World::with_disk_machines(seed, is_on_disk);
     let mut operator = Operator::new(&mut world);
     let mut clients = Clients::default();
     world.run(200 * MILLISECOND);

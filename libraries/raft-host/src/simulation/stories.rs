@@ -13,14 +13,18 @@ use crate::{COMMAND_BYTES_MAX, Cause, Error, Failure, Problem, Ticket};
 
 /// Returns a group of three whose counter is 1, and whose leader is node 0.
 fn founded() -> World {
-    let mut world = World::new(5);
+    found(World::new(5))
+}
+
+/// Like [`founded`], in a given world.
+pub(super) fn found(mut world: World) -> World {
     assert_eq!(increment(&mut world, 0), Ok(1));
     make(&mut world, 0, Change::Leader(address(0))).expect("all nodes run");
     world.run(SECOND);
     world
 }
 
-fn propose(
+pub(super) fn propose(
     world: &mut World,
     node: usize,
     ticket: Option<Ticket>,
@@ -32,26 +36,26 @@ fn propose(
     Ok(number)
 }
 
-fn increment(world: &mut World, node: usize) -> Result<i64, Error> {
+pub(super) fn increment(world: &mut World, node: usize) -> Result<i64, Error> {
     propose(world, node, None, 0)
 }
 
-fn make(world: &mut World, node: usize, goal: Change) -> Result<(), Error> {
+pub(super) fn make(world: &mut World, node: usize, goal: Change) -> Result<(), Error> {
     let (request, pending) = change(goal);
     world.request(node, [request]);
     wait(world, pending)
 }
 
-fn voters(nodes: &[usize]) -> Change {
+pub(super) fn voters(nodes: &[usize]) -> Change {
     Change::Members { voters: nodes.iter().copied().map(address).collect(), learners: Vec::new() }
 }
 
-fn problem(world: &World, seen_by: usize, node: usize) -> Option<Problem> {
+pub(super) fn problem(world: &World, seen_by: usize, node: usize) -> Option<Problem> {
     let members = world.status(seen_by).expect("the node runs").members;
     members.into_iter().find(|member| member.address == address(node)).expect("a member").problem
 }
 
-fn stop(world: &mut World, node: usize) {
+pub(super) fn stop(world: &mut World, node: usize) {
     world.request(node, [Request::Stop]);
     world.run(2 * SECOND);
     assert!(world.nodes[node].host.is_none() && world.nodes[node].failure.is_none());

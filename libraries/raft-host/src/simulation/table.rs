@@ -7,18 +7,42 @@ use flotilla_linearizability::{Call, KeyReply, KeyState};
 use flotilla_raft::SplitMix64;
 use flotilla_raft::codec::{Reader, put_bytes};
 
-use crate::{Snapshot, StateMachine};
+use super::files::Files;
+use crate::{Command, Position, Snapshot, StateMachine};
 
 /// Counters and lists of unique tokens, so that a lost or repeated command shows in later replies.
+#[derive(Clone)]
 pub(super) struct Table {
-    values: BTreeMap<u8, Vec<u8>>,
+    pub(super) values: BTreeMap<u8, Vec<u8>>,
+    /// A hash of all commands with their positions and versions, which serves as the digest.
+    pub(super) history: u64,
+    /// The position and the version of the last command that this machine has run.
+    pub(super) last: (Position, u32),
+    /// The files of a machine on disk.
+    pub(super) files: Option<Files>,
     /// Snapshots begin with this many random words, so that some have several chunks.
-    ballast_words: usize,
+    pub(super) ballast_words: usize,
+    /// A bug: a command for this key has another effect than at other replicas, or fails.
+    pub(super) flaw: Option<(u8, Flaw)>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Flaw {
+    Diverges,
+    Fails,
 }
 
 impl Table {
     pub(super) fn new(ballast_words: usize) -> Self {
-        Self { values: BTreeMap::new(), ballast_words }
+        let values = BTreeMap::new();
+        Self {
+            values,
+            history: 0,
+            last: Default::default(),
+            files: None,
+            ballast_words,
+            flaw: None,
+        }
     }
 
     pub(super) fn value(&self, key: u8) -> KeyState {
@@ -50,12 +74,33 @@ impl StateMachine for Table {
         number.to_le_bytes().to_vec()
     }
 
+    fn try_apply(&mut self, command: Command<'_>) -> io::Result<Vec<u8>> {
+        let Command { bytes, position, version } = command;
+        assert!(position > self.last.0 && version >= self.last.1, "both only rise");
+        self.last = (position, version);
+        match self.flaw.filter(|(key, _)| *key == bytes[0]) {
+            Some((_, Flaw::Fails)) => return Err(io::Error::other("unknown command")),
+            Some((_, Flaw::Diverges)) => self.history += 1,
+            None => {}
+        }
+        let reply = self.apply(bytes);
+        for word in [position.index, position.offset.into(), version.into(), reply[0].into()] {
+            self.history = SplitMix64::new(self.history ^ word).draw();
+        }
+        Ok(reply)
+    }
+
+    fn digest(&self) -> Option<u64> {
+        Some(self.history)
+    }
+
     fn snapshot(&self) -> Snapshot {
         let mut random = SplitMix64::new(1);
         let mut bytes = Vec::new();
         for _ in 0..self.ballast_words {
             bytes.extend_from_slice(&random.draw().to_le_bytes());
         }
+        bytes.extend(self.history.to_le_bytes());
         for (&key, value) in &self.values {
             bytes.push(key);
             put_bytes(&mut bytes, value);
@@ -68,6 +113,7 @@ impl StateMachine for Table {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         let mut reader: Reader<'_> = Reader::new(&bytes[8 * self.ballast_words..]);
+        self.history = reader.fixed_u64("history").map_err(io::Error::other)?;
         while let Ok(key) = reader.byte("key") {
             self.values.insert(key, reader.bytes("value").map_err(io::Error::other)?.to_vec());
         }

@@ -1,13 +1,17 @@
 //! The simulated driver: time, links and disks for several hosts, all from one seed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use flotilla_raft::{SplitMix64, Time};
 use flotilla_storage::{Disk as _, DiskError, DyingDisk, FrameWrite, MemoryDisk, Options};
 
-use super::table::Table;
-use crate::host::{Event, FrameOutcome, Host, Job, LinkId, Output, Request, packet_length};
+use super::files::Files;
+use super::table::{Flaw, Table};
+use crate::host::{
+    AnyMachine, Event, FrameOutcome, Host, Job, LinkId, Output, Request, packet_length,
+};
 use crate::{Config, Failure, Status};
 
 pub(super) const NODES: usize = 5;
@@ -16,6 +20,8 @@ pub(super) const MILLISECOND: u64 = 1000;
 pub(super) const SECOND: u64 = 1_000_000;
 /// A link reports an incomplete packet once in each heartbeat interval, µs.
 const REPORT_MICROS: usize = 30_000;
+/// A job runs in an instant, so no stop can interrupt it.
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
 pub(super) fn address(node: usize) -> String {
     format!("node{node}:1")
@@ -33,7 +39,7 @@ pub(super) struct World {
     pub(super) isolated: BTreeSet<usize>,
     /// The time that a link takes for each byte.
     pub(super) byte_micros: u64,
-    /// The number of snapshots that hosts have received and restored.
+    /// The number of snapshots that hosts have restored.
     pub(super) restores: u64,
     links: BTreeMap<LinkId, Link>,
     /// The future, by time and a serial number.
@@ -45,11 +51,17 @@ pub(super) struct World {
 pub(super) struct Node {
     pub(super) config: Config,
     pub(super) disk: MemoryDisk,
+    /// The files of a machine on disk; `None` for a machine in memory.
+    pub(super) files: Option<Files>,
+    /// The bug of the machine, from its next start on.
+    pub(super) flaw: Option<(u8, Flaw)>,
     pub(super) host: Option<Host<Table>>,
     /// The failure that has ended the last run, or prevented it.
     pub(super) failure: Option<Failure>,
     /// The disk finishes nothing before this time.
     pub(super) stalled_until: u64,
+    /// The machine finishes no task before this time.
+    pub(super) busy_until: u64,
     /// Whether the next write of a frame fails.
     pub(super) fails_write: bool,
     started_at: u64,
@@ -73,6 +85,11 @@ enum Due {
 impl World {
     /// Starts all nodes. The founders' group is still to be founded.
     pub(super) fn new(seed: u64) -> Self {
+        Self::with_disk_machines(seed, |_| false)
+    }
+
+    /// Like [`World::new`], with a machine on disk at the chosen nodes.
+    pub(super) fn with_disk_machines(seed: u64, is_on_disk: impl Fn(usize) -> bool) -> Self {
         let mut random = SplitMix64::new(seed);
         let snapshot_after_bytes = 8192 << random.below(6);
         let deferred_replication = Duration::from_millis(5 * random.below(2));
@@ -83,11 +100,15 @@ impl World {
                 request_timeout: Duration::from_secs(1),
                 snapshot_after_bytes,
                 deferred_replication,
+                digest_interval: Duration::from_secs(1),
                 ..Config::new("", address(node), founders)
             };
             Node {
                 config,
                 disk: MemoryDisk::new(),
+                files: is_on_disk(node).then(Files::default),
+                flaw: None,
+                busy_until: 0,
                 host: None,
                 failure: None,
                 stalled_until: 0,
@@ -115,11 +136,16 @@ impl World {
 
     /// Starts a node that is down, or records why it can't start.
     pub(super) fn start(&mut self, node: usize) {
-        let Node { config, disk, host, failure, started_at, .. } = &mut self.nodes[node];
+        let Node { config, disk, files, flaw, host, failure, started_at, .. } =
+            &mut self.nodes[node];
         if host.is_some() {
             return;
         }
-        let machine = Table::new(self.ballast_words);
+        let mut table = Table::new(self.ballast_words);
+        table.files.clone_from(files);
+        table.flaw = *flaw;
+        let machine =
+            if files.is_some() { AnyMachine::on_disk(table) } else { AnyMachine::in_memory(table) };
         let recovered = Host::recover(config, log_options(), disk, machine, self.random.draw());
         *failure = recovered.as_ref().err().cloned();
         *host = recovered.ok();
@@ -130,7 +156,7 @@ impl World {
     /// Kills a node amid its disk operations. A power failure also loses unsynced data, and closes
     /// no link.
     pub(super) fn crash(&mut self, node: usize, is_power_failure: bool) {
-        let Node { host, disk, wakes_at, .. } = &mut self.nodes[node];
+        let Node { host, disk, files, wakes_at, .. } = &mut self.nodes[node];
         *host = None;
         *wakes_at = u64::MAX;
         let mut has_begun_job = false;
@@ -139,15 +165,23 @@ impl World {
                 Due::Write(frame) if frame.create.is_none() => {
                     disk.write(&frame.file, frame.offset, &frame.data).expect("the file has room");
                 }
+                Due::Run(job @ Job::Machine(..)) => {
+                    if self.random.below(2) == 0 {
+                        job.run(disk, &IS_STOPPING);
+                    }
+                }
                 Due::Run(job) if !has_begun_job => {
                     has_begun_job = true;
-                    job.run(&mut DyingDisk::new(disk, self.random.below(5)));
+                    job.run(&mut DyingDisk::new(disk, self.random.below(5)), &IS_STOPPING);
                 }
                 _ => {}
             }
         }
         if is_power_failure {
             disk.crash(self.random.draw());
+            if let Some(files) = files {
+                files.lock().lose_unsynced();
+            }
         }
         for link in self.links_of(node) {
             if is_power_failure {
@@ -162,6 +196,7 @@ impl World {
     pub(super) fn wipe(&mut self, node: usize) {
         self.crash(node, false);
         self.nodes[node].disk = MemoryDisk::new();
+        self.nodes[node].files.iter_mut().for_each(|files| *files = Files::default());
         self.nodes[node].failure = None;
     }
 
@@ -220,12 +255,15 @@ impl World {
     }
 
     fn finish(&mut self, node: usize, due: Due) -> Event<Table> {
-        let Node { disk, fails_write, .. } = &mut self.nodes[node];
+        let Node { disk, files, fails_write, .. } = &mut self.nodes[node];
         match due {
             Due::Event(event) => event,
             Due::Run(job) => {
-                self.restores += u64::from(matches!(job, Job::Restore { .. }));
-                Event::Done(job.run(disk))
+                self.restores += u64::from(job.is_restore());
+                if let Some(files) = files {
+                    files.lock().is_full = disk.is_limited();
+                }
+                Event::Done(job.run(disk, &IS_STOPPING))
             }
             Due::Write(frame) if std::mem::take(fails_write) => {
                 Event::Written(frame, FrameOutcome::Failed(DiskError::Failed("EIO".to_owned())))
@@ -270,6 +308,10 @@ impl World {
             }
             Output::Run(job @ Job::Chore(_)) => {
                 let at = disk_ready_at + self.latency();
+                self.schedule(at, node, Due::Run(job));
+            }
+            Output::Run(job @ Job::Machine(..)) => {
+                let at = self.now.max(self.nodes[node].busy_until) + self.latency() / 4;
                 self.schedule(at, node, Due::Run(job));
             }
             Output::Run(job) => {

@@ -3,6 +3,7 @@
 mod api;
 mod processes;
 mod released;
+mod slow;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;
