@@ -11,7 +11,10 @@
 //!
 //! `snapshots.rs` asks before each task of the machine, and does the work.
 //!
-//! Invariants: one file is written at a time; each has a higher index than the newest one.
+//! Invariants:
+//! - One file is written at a time, and each has a higher index than the newest one.
+//! - A checkpoint lies below the last applied entry. So a snapshot can follow without a new commit,
+//!   which might need the very peer that waits for that snapshot.
 
 use flotilla_raft::{Index, Time};
 use flotilla_storage::SnapshotFile;
@@ -131,30 +134,41 @@ impl Compaction {
         }
         // A log that is shorter than the snapshot is cheaper to keep than to compact.
         let is_log_long = self.log_bytes > after_bytes.max(self.newest.bytes);
-        let is_urgent = self.is_wanted || self.newest.is_damaged;
         let snapshot = (Capture::Snapshot, self.log_bytes);
-        let (capture, covered_bytes) = if !self.is_on_disk {
-            (is_log_long || is_urgent || self.is_requested).then_some(snapshot)?
-        } else if is_urgent {
-            (Capture::Checkpoint(applied), self.log_bytes)
-        } else if let Some((index, bytes)) = self.planned
-            && self.log_bytes - bytes > after_bytes
-        {
-            (Capture::Checkpoint(index), bytes)
-        } else if self.is_requested {
-            // The checkpoints come first, since a snapshot that does not fit must not block them.
-            snapshot
-        } else if self.has_surplus_snapshot(now) {
-            (Capture::Checkpoint(self.newest.index.next()), 0)
-        } else {
+        let (capture, covered_bytes) = if self.is_on_disk {
             if is_log_long {
                 self.planned.get_or_insert((applied, self.log_bytes));
             }
-            return None;
+            // The checkpoints come first, since a snapshot that does not fit must not block them.
+            let checkpoint = self.due_checkpoint(applied.previous(), after_bytes, now);
+            checkpoint.or(self.is_requested.then_some(snapshot))?
+        } else {
+            (is_log_long || self.is_urgent() || self.is_requested).then_some(snapshot)?
         };
         self.not_before = Time::NEVER;
         self.running = Some((capture, covered_bytes));
         Some(capture)
+    }
+
+    /// The checkpoint that is due, at `highest` at most, and the part of `log_bytes` that it covers.
+    fn due_checkpoint(
+        &self,
+        highest: Index,
+        after_bytes: u64,
+        now: Time,
+    ) -> Option<(Capture, u64)> {
+        let (index, covered_bytes) = if self.is_urgent() {
+            (highest, self.log_bytes)
+        } else if let Some((index, bytes)) = self.planned
+            && self.log_bytes - bytes > after_bytes
+        {
+            (index.min(highest), bytes)
+        } else if self.has_surplus_snapshot(now) && !self.is_requested {
+            (self.newest.index.next().min(highest), 0)
+        } else {
+            return None;
+        };
+        (index > self.newest.index).then_some((Capture::Checkpoint(index), covered_bytes))
     }
 
     /// Lets the next file begin: at once, or after a pause if this one found the disk full.
@@ -164,11 +178,17 @@ impl Compaction {
         self.is_requested &= has_found_room;
     }
 
-    /// Whether the newest file must be replaced, and no later entry is applied. Its replacement
-    /// needs a higher index, so the caller must propose an entry.
+    /// Whether the newest file must be replaced, and too few later entries are applied. The caller
+    /// must then propose an entry.
     pub(super) fn needs_entry(&self, applied: Index, now: Time) -> bool {
-        let is_due = self.newest.is_damaged || self.is_requested || self.has_surplus_snapshot(now);
-        is_due && applied == self.newest.index
+        let is_due = self.newest.is_damaged || self.has_surplus_snapshot(now);
+        let entries_needed = if self.is_on_disk { 2 } else { 1 };
+        is_due && applied.0 < self.newest.index.0 + entries_needed
+    }
+
+    /// Whether all applied entries should leave the log at once.
+    fn is_urgent(&self) -> bool {
+        self.is_wanted || self.newest.is_damaged
     }
 
     /// Whether the newest file only repeats the files of a machine on disk.
@@ -215,6 +235,19 @@ mod tests {
         assert_eq!(compaction.begins(Index(2), 100, Time(0)), None);
         compaction.on_frame(1);
         assert_eq!(compaction.begins(Index(2), 100, Time(0)), Some(Capture::Snapshot));
+    }
+
+    #[test]
+    fn snapshot_can_follow_a_checkpoint_without_another_commit() {
+        let mut compaction = Compaction::new(true, Newest::default(), 0);
+        compaction.want();
+        let Some(Capture::Checkpoint(index)) = compaction.begins(Index(5), 100, Time(0)) else {
+            panic!("a checkpoint is wanted")
+        };
+        save(&mut compaction, index.0);
+        compaction.want();
+        compaction.request();
+        assert_eq!(compaction.begins(Index(5), 100, Time(0)), Some(Capture::Snapshot));
     }
 
     #[test]
