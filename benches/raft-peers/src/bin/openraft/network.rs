@@ -59,7 +59,7 @@ impl AppendReply {
 }
 
 pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) {
-    *out = postcard::to_extend(value, std::mem::take(out)).expect("memory");
+    postcard::to_extend(value, out).expect("memory");
 }
 
 async fn receive<T: DeserializeOwned>(packets: &mut Packets) -> Option<T> {
