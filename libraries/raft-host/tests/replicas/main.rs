@@ -1,9 +1,11 @@
 //! Real replicas, with sockets on loopback and files in temporary directories.
 
 mod api;
+mod mixed_releases;
 mod processes;
 mod released;
 mod slow;
+mod sqlite;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;

@@ -38,7 +38,11 @@ impl Node {
     fn start_by(mut command: Command, root: &Path, arguments: &[&str]) -> Self {
         command.args(["--exact", TEST, "--nocapture"]).current_dir(root).stdout(Stdio::null());
         command.env(ARGUMENTS, arguments.join("\n"));
-        Self(command.spawn().expect("this program runs"))
+        Self::spawn(&mut command)
+    }
+
+    pub(crate) fn spawn(command: &mut Command) -> Self {
+        Self(command.spawn().expect("the program runs"))
     }
 }
 

@@ -58,7 +58,7 @@ fn reply(port: u16, request: &str) -> String {
 }
 
 /// Runs a program that must succeed, and returns its output.
-fn run(command: &mut Command) -> String {
+pub(crate) fn run(command: &mut Command) -> String {
     let output = command.output().expect("the program is installed");
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
