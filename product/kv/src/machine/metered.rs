@@ -40,7 +40,9 @@ impl Machine {
     /// The wait of the requests that the last entry has deferred for their memory.
     #[inline]
     pub fn memory_wait(&self) -> Option<MemoryWait> {
-        self.state.memory_needs.wait
+        // A later command of that entry may have aborted the request. No entry would then be due,
+        // and the wait would never end.
+        self.state.memory_needs.wait.filter(|_| self.has_deferred())
     }
 
     /// The bytes by which the prepared transactions will grow the table.
