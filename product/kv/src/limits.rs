@@ -5,24 +5,26 @@
 //!
 //! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
 
-/// Size of a string.
+/// Size of a string, a key or another argument.
 ///
-/// A command that would build a longer one fails, as in Redis. `APPEND`, `SETRANGE`, `SETBIT` and
-/// `BITOP` build strings above the size of an argument.
-///
-/// Below feature level 6, a string has the limit of an argument.
+/// A longer argument is an error, and a command that would build a longer string fails, as in
+/// Redis. For a request above 16 MiB, the node needs six times its size in free memory.
 pub const STRING_BYTES_MAX: usize = 512 << 20;
-
-/// Size of a key, a value or another argument.
-///
-/// A longer one is an error. Above 16 MiB, the node needs six times the request's size in free
-/// memory, since it logs and sends a value in one piece.
-pub const LARGE_VALUE_BYTES_MAX: usize = 128 << 20;
 
 /// Size of a request, or of a reply to a write.
 ///
 /// A longer request is a protocol error, and an error replaces a longer reply. A write becomes one
 /// log entry, and every replica keeps its reply for a retry.
+pub const WRITE_BYTES_MAX: usize = 544 << 20;
+
+/// Size of a string, a key or another argument below feature level 6.
+///
+/// A longer one is an error, as it is on the older nodes of the cluster.
+pub const LARGE_VALUE_BYTES_MAX: usize = 128 << 20;
+
+/// Size of a request, or of a reply to a write, below feature level 6.
+///
+/// An error replaces a longer one, as it does on the older nodes of the cluster.
 pub const LARGE_WRITE_BYTES_MAX: usize = 160 << 20;
 
 /// Size of a reply to a read, such as `LRANGE`, `KEYS` or `DUMP`.
@@ -211,8 +213,8 @@ pub const NAME_BYTES_MAX: usize = 1 << 10;
 // The longest string fits into a reply, and into the copies of a dry run.
 const _: () = assert!(MAX_VALUE_BYTES < MAX_REPLY_BYTES && MAX_VALUE_BYTES < DRY_RUN_BYTES_MAX);
 
-// `GET` and `DUMP` return the longest string.
-const _: () = assert!(STRING_BYTES_MAX < LONG_REPLY_BYTES_MAX);
+// `SET` takes the longest string, and `GETDEL`, `GET` and `DUMP` return it.
+const _: () = assert!(STRING_BYTES_MAX < WRITE_BYTES_MAX && WRITE_BYTES_MAX < LONG_REPLY_BYTES_MAX);
 
 // A call that lacks the keys of a `SORT` names them in one reply.
 const _: () = assert!(PATTERN_KEYS_BYTES_MAX <= LONG_REPLY_BYTES_MAX);

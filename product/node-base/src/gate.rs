@@ -37,6 +37,8 @@ pub enum Gate {
     AtomicDrops,
     /// Nodes report their spare memory, and each entry limits the memory of its requests.
     MeteredMemory,
+    /// An argument may be as long as in Redis.
+    LongArguments,
 }
 
 impl Gate {

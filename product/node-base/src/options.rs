@@ -9,11 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_access::{LinkSecrets, PasswordHash, Renames, Users};
-use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX};
+use flotilla_kv::limits::{
+    LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, STRING_BYTES_MAX, WRITE_BYTES_MAX,
+};
 use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{META, ShardId, Site};
 
+use crate::gate::Gate;
 use crate::log_line::LogLevel;
 
 /// The default name under which clients ask Sentinel for the cluster: the name in Redis's examples.
@@ -186,14 +189,27 @@ pub struct Serve {
 }
 
 impl Options {
-    /// The longest argument and the longest request at present, bytes. Beyond two fixed sizes, a
-    /// request must fit into the free memory.
-    pub fn size_limits(&self) -> (usize, usize) {
-        let room = self.affordable_request_bytes;
+    /// The longest argument and the longest request in a cluster of this feature level, bytes.
+    pub fn size_limits(&self, level: u8) -> (usize, usize) {
+        if Gate::LongArguments.is_open(level) {
+            return (self.max_value_bytes, self.max_request_bytes);
+        }
         (
-            self.max_value_bytes.min(room.max(VALUE_BYTES_MAX)),
-            self.max_request_bytes.min(room.max(REQUEST_BYTES_MAX)),
+            self.max_value_bytes.min(LARGE_VALUE_BYTES_MAX),
+            self.max_request_bytes.min(LARGE_WRITE_BYTES_MAX),
         )
+    }
+
+    /// The same limits at present. Beyond two fixed sizes, a request must fit into the free memory.
+    pub fn present_size_limits(&self, level: u8) -> (usize, usize) {
+        let (value_max, request_max) = self.size_limits(level);
+        let affordable_value_max = self.affordable_request_bytes.max(VALUE_BYTES_MAX);
+        (value_max.min(affordable_value_max), request_max.min(self.affordable_request_max()))
+    }
+
+    /// The longest request for which the node has memory, bytes.
+    pub fn affordable_request_max(&self) -> usize {
+        self.affordable_request_bytes.max(REQUEST_BYTES_MAX)
     }
 
     /// The time for which a replica reads by one grant of a read lease: three quarters of the
@@ -234,8 +250,8 @@ impl Default for Options {
             max_inline_elements: 50_000,
             job_threads: 1,
             max_script_instructions: flotilla_kv::limits::LONG_INSTRUCTIONS_MAX,
-            max_value_bytes: LARGE_VALUE_BYTES_MAX,
-            max_request_bytes: LARGE_WRITE_BYTES_MAX,
+            max_value_bytes: STRING_BYTES_MAX,
+            max_request_bytes: WRITE_BYTES_MAX,
             affordable_request_bytes: usize::MAX,
             affordable_padding_bytes: usize::MAX,
             max_pending_commands: 4_096,

@@ -95,23 +95,21 @@ pub enum Piece<'a> {
 }
 
 impl Piece<'_> {
-    /// The total length of the piece's texts, and the length of the longest.
-    pub fn lengths(&self) -> (usize, usize) {
-        let of = |texts: &[&[u8]]| {
-            texts.iter().fold((0, 0), |(sum, most), text| (sum + text.len(), text.len().max(most)))
-        };
+    /// The total length of the piece's texts.
+    pub fn text_bytes(&self) -> usize {
+        let sum = |texts: &[&[u8]]| texts.iter().map(|text| text.len()).sum();
         match *self {
             Self::Text(text)
             | Self::Scored(text, _)
             | Self::Group { name: text, .. }
-            | Self::Consumer { name: text, .. } => (text.len(), text.len()),
-            Self::Field(texts, _) | Self::Record(texts, _) => of(&texts),
-            Self::Entry(_, texts) => of(texts),
+            | Self::Consumer { name: text, .. } => text.len(),
+            Self::Field(texts, _) | Self::Record(texts, _) => sum(&texts),
+            Self::Entry(_, texts) => sum(texts),
             Self::Head(_)
             | Self::Pending(_)
             | Self::Released(_)
             | Self::Window { .. }
-            | Self::Messages { .. } => (0, 0),
+            | Self::Messages { .. } => 0,
         }
     }
 }

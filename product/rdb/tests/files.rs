@@ -102,7 +102,7 @@ fn a_long_string_is_skipped_and_the_next_key_is_read() {
     for expected in [(Some(Omission::LongText), 0), (None, 100_000)] {
         let mut len = 0;
         reader.next_record().expect("the file is whole");
-        let omission = reader.value(&mut |piece| len += piece.lengths().0).expect("it is whole");
+        let omission = reader.value(&mut |piece| len += piece.text_bytes()).expect("it is whole");
         assert_eq!((omission, len), expected);
     }
     assert_eq!(reader.next_record().expect("the checksum is right"), None);

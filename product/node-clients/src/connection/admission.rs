@@ -43,7 +43,7 @@ impl Client {
         let args = self.args.as_args();
         // If the total is within the limit, so is each argument.
         let is_long = args.bytes().len() > options.max_value_bytes.min(VALUE_BYTES_MAX)
-            && size_refusal(args, options).is_some();
+            && size_refusal(args, options, level).is_some();
         let renames = &options.startup.renames;
         match resolve(args) {
             Ok(spec)
@@ -95,7 +95,7 @@ impl Client {
         let mut out = std::mem::take(&mut self.scratch);
         out.clear();
         let admitted = self
-            .look_up(options, &mut out)
+            .look_up(options, level, &mut out)
             .filter(|spec| self.check(spec, options, level, &mut out));
         if admitted.is_none() {
             self.reply(&out);
@@ -106,10 +106,15 @@ impl Client {
 
     /// Finds the request's command. Returns `None` after writing the error to `out`, if the request
     /// is too long, unknown or of the wrong arity.
-    fn look_up(&mut self, options: &Options, out: &mut Vec<u8>) -> Option<&'static Spec> {
+    fn look_up(
+        &mut self,
+        options: &Options,
+        level: u8,
+        out: &mut Vec<u8>,
+    ) -> Option<&'static Spec> {
         let is_known = self.restore_name(&options.startup.renames);
         let args = self.args.as_args();
-        if let Some(text) = size_refusal(args, options) {
+        if let Some(text) = size_refusal(args, options, level) {
             encode::error(out, text);
             self.transaction.on_refused(None);
             return None;
@@ -175,7 +180,7 @@ impl Client {
         } else if self.transaction.rejects_in_multi(spec, out) {
             return false;
         } else if self.transaction.should_queue(spec) {
-            self.queue(spec, options, out);
+            self.queue(spec, options, level, out);
         } else if let Some(error) = spec.argument_error(self.args()) {
             encode::error(out, error);
         } else {
@@ -185,7 +190,7 @@ impl Client {
     }
 
     /// Queues the current command until `EXEC`.
-    fn queue(&mut self, spec: &'static Spec, options: &Options, out: &mut Vec<u8>) {
+    fn queue(&mut self, spec: &'static Spec, options: &Options, level: u8, out: &mut Vec<u8>) {
         self.add_context(spec);
         // A queued `SELECT` changes the session only at `EXEC`, but counts for the commands behind
         // it.
@@ -198,7 +203,7 @@ impl Client {
             _ => 1,
         };
         // A whole transaction may be as long as one request.
-        let (_, request_bytes_max) = options.size_limits();
+        let (_, request_bytes_max) = options.present_size_limits(level);
         self.transaction.queue(spec, self.args.as_args(), request_bytes_max, databases, out);
     }
 
@@ -250,8 +255,8 @@ impl Client {
 }
 
 /// The error for a request that exceeds a limit on sizes, or the node's free memory.
-fn size_refusal(args: Args<'_>, options: &Options) -> Option<String> {
-    let (value_max, request_max) = options.size_limits();
+fn size_refusal(args: Args<'_>, options: &Options, level: u8) -> Option<String> {
+    let (value_max, request_max) = options.present_size_limits(level);
     let longest = args.iter().map(<[u8]>::len).max().unwrap_or_default();
     let bytes = args.bytes().len();
     if longest <= value_max && bytes <= request_max {
@@ -262,17 +267,15 @@ fn size_refusal(args: Args<'_>, options: &Options) -> Option<String> {
             padding > options.affordable_padding_bytes && padding < LARGE_VALUE_BYTES_MAX;
         return lacks_room.then(|| no_room(padding));
     }
-    // The present limits shrink with the free memory. A value within the
-    // configured limit then lacks only memory.
-    Some(if longest > options.max_value_bytes {
-        let (size, most) =
-            if longest > value_max { (longest, value_max) } else { (bytes, request_max) };
-        format!(
-            "ERR string exceeds maximum allowed size (proto-max-bulk-len): {size} of {most} bytes"
-        )
-    } else {
-        no_room(bytes)
-    })
+    let (value_max, request_max) = options.size_limits(level);
+    if longest <= value_max && bytes <= request_max {
+        return Some(no_room(bytes));
+    }
+    let (size, most) =
+        if longest > value_max { (longest, value_max) } else { (bytes, request_max) };
+    Some(format!(
+        "ERR string exceeds maximum allowed size (proto-max-bulk-len): {size} of {most} bytes"
+    ))
 }
 
 /// The error for a request of this size, for which the node lacks memory. The factor is

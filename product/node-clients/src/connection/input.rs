@@ -112,7 +112,7 @@ impl Client {
                     }
                 }
                 // An incomplete request is already longer than the node could take.
-                Ok(false) if self.unread() > options.size_limits().1 => {
+                Ok(false) if self.unread() > options.affordable_request_max() => {
                     self.close_with_error(&no_room(self.unread()));
                 }
                 Ok(false) => return Next::Idle,

@@ -16,9 +16,8 @@ use anyhow::{Context as _, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::command::resolve;
 use flotilla_kv::keyspace::DATABASES;
-use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, STRING_BYTES_MAX};
 use flotilla_kv::{ArgsBuf, Replay};
-use flotilla_rdb::{JSON_TYPE, Key, Kind, Omission, Reader, Record};
+use flotilla_rdb::{JSON_TYPE, Key, Omission, Reader, Record};
 use flotilla_server::wall_ms;
 
 use super::buckets::Buckets;
@@ -193,16 +192,10 @@ impl Dataset {
 
     /// Reads a key's value, and names the key if it is unsupported or loses a detail.
     fn check_key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
-        let mut longest = 0;
-        let omission = reader.value(&mut |piece| longest = longest.max(piece.lengths().1))?;
-        // A string is sent in parts, and any other text as one argument.
-        let longest_max =
-            if key.kind == Kind::String { STRING_BYTES_MAX } else { LARGE_VALUE_BYTES_MAX };
+        let omission = reader.value(&mut |_| {})?;
         let place = (key.database, &key.name[..]);
         if key.database >= DATABASES.into() {
             self.unsupported.add_key(place, &format!("a cluster has {DATABASES} databases"));
-        } else if longest > longest_max || key.name.len() > LARGE_VALUE_BYTES_MAX {
-            self.unsupported.add_key(place, &reason(&Omission::LongText));
         } else if let Some(omission) = omission {
             if omission.keeps_contents() {
                 self.warnings.add(Some(place), &reason(&omission));
@@ -255,9 +248,7 @@ fn reason(omission: &Omission) -> String {
         }
         Omission::Module(name) => format!("the value has the module type {name}"),
         Omission::Array => "the value is an array".to_owned(),
-        Omission::LongText => {
-            "a name, element or entry is larger than 128 MiB, or a string than 512 MiB".to_owned()
-        }
+        Omission::LongText => "a string, element or entry is larger than 512 MiB".to_owned(),
         Omission::Metadata => "the key loses the metadata of a module".to_owned(),
     }
 }

@@ -307,8 +307,7 @@ fn memory_bytes(key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<usize> {
     let mut bytes = KEY_BYTES + key.name.len();
     reader.value(&mut |piece| {
         let copies = if matches!(piece, Piece::Scored(..)) { 2 } else { 1 };
-        let (text_bytes, _) = piece.lengths();
-        bytes += copies * (ELEMENT_BYTES + text_bytes);
+        bytes += copies * (ELEMENT_BYTES + piece.text_bytes());
     })?;
     Ok(bytes)
 }

@@ -28,10 +28,10 @@ const WRONG: [(&[u8], &str); 16] = [
     (b"*1\r\n$-1\r\n", "invalid bulk length"),
     (b"*1\r\n$-9223372036854775808\r\n", "invalid bulk length"),
     (b"*1\r\n$9223372036854775808\r\n", "invalid bulk length"),
-    (b"*1\r\n$536870912\r\n", "invalid bulk length"),
+    (b"*1\r\n$570425345\r\n", "invalid bulk length"),
     (b"*1\r\n$\r\n", "invalid bulk length"),
     (b"SET k \"unbalanced\r\n", "unbalanced quotes"),
-    (b"*2\r\n$4\r\nECHO\r\n$167772156\r\n", "exceeds the limit of 167772160 bytes"),
+    (b"*2\r\n$4\r\nECHO\r\n$570425340\r\n", "exceeds the limit of 570425344 bytes"),
     (&LONG_LINE, "too big inline request"),
 ];
 

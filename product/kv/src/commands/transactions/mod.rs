@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "multi",
         summary: "Begins a transaction: later commands are queued until EXEC.",
         since: "1.2.0",
-        difference: "The queued commands may total at most 160 MiB, with 128 bytes more for \
+        difference: "The queued commands may total at most 544 MiB, with 128 bytes more for \
                      each. If a node's open transactions exceed both 64 MiB and about a quarter \
                      of its free memory, the node closes the client with the largest one.",
         route: Route::Local(Local::Multi),

@@ -78,7 +78,7 @@ impl StreamContent {
             (Piece::Released(it), Some(group)) => group.released.push((it.id.into(), it.count)),
             (Piece::Window { seconds, records }, _) => *window = Window { seconds, records },
             (Piece::Record(texts, id), _) => {
-                *record_bytes += piece.lengths().0;
+                *record_bytes += piece.text_bytes();
                 // A short payload can stand for very many bytes of records. Beyond the limit they
                 // are only counted, and the caller must check `record_bytes`.
                 if *record_bytes <= MAX_REPLY_BYTES {

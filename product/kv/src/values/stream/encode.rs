@@ -50,7 +50,7 @@ impl FrameSize {
             | Piece::Released(_) => (&mut self.group_bytes, GROUP_BYTES_MAX),
             Piece::Record(..) => (&mut self.record_bytes, RECORD_BYTES_MAX),
         };
-        *bytes += PIECE_BYTES + piece.lengths().0;
+        *bytes += PIECE_BYTES + piece.text_bytes();
         *bytes <= max
     }
 }

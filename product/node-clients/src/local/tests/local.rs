@@ -231,8 +231,8 @@ fn config_get_matches_patterns() {
     both(
         PortKind::Plain,
         "config get proto-max-bulk-len",
-        "*2\r\n$18\r\nproto-max-bulk-len\r\n$9\r\n134217728\r\n",
-        "%1\r\n$18\r\nproto-max-bulk-len\r\n$9\r\n134217728\r\n",
+        "*2\r\n$18\r\nproto-max-bulk-len\r\n$9\r\n536870912\r\n",
+        "%1\r\n$18\r\nproto-max-bulk-len\r\n$9\r\n536870912\r\n",
     );
     both(
         PortKind::Cluster,

@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crc_fast::{CrcAlgorithm, Digest, crc32_iscsi};
-use flotilla_kv::limits::LARGE_WRITE_BYTES_MAX;
+use flotilla_kv::limits::WRITE_BYTES_MAX;
 use flotilla_node_base::limits::FORWARDED_REPLY_BYTES_MAX;
 
 use super::{LinkError, Packet, PacketKind};
@@ -391,7 +391,7 @@ fn checksums(fields: &[u8], body: &[u8]) -> (u32, u32) {
 }
 
 // Every request and every reply fits into a packet.
-const _: () = assert!(LARGE_WRITE_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
+const _: () = assert!(WRITE_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
 
 #[cfg(test)]
 mod tests {

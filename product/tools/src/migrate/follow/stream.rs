@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use flotilla_kv::command::{Flag, resolve};
 use flotilla_kv::keyspace::DATABASES;
-use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX};
+use flotilla_kv::limits::{STRING_BYTES_MAX, WRITE_BYTES_MAX};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_rdb::shown;
 use flotilla_resp::RequestDecoder;
@@ -212,8 +212,8 @@ impl Stream {
             _ if self.slots.as_ref().is_some_and(|slots| has_foreign_key(args, slots)) => {
                 bail!(NeedsCopy("a master has sent a write to a slot of another master"))
             }
-            _ if self.open.bytes > LARGE_WRITE_BYTES_MAX => {
-                bail!(NeedsCopy("a transaction of the source has more than 64 MiB"))
+            _ if self.open.bytes > WRITE_BYTES_MAX => {
+                bail!(NeedsCopy("a transaction of the source has more than 544 MiB"))
             }
             _ => {
                 if let Some(reason) = refusal(args, database) {
@@ -250,10 +250,8 @@ fn refusal(args: Args<'_>, database: u64) -> Option<String> {
     let name = || shown(args.get(0).unwrap_or_default());
     if database >= DATABASES.into() {
         Some(format!("a cluster has {DATABASES} databases"))
-    } else if args.len() > ARGUMENTS_MAX
-        || args.iter().any(|word| word.len() > LARGE_VALUE_BYTES_MAX)
-    {
-        Some(format!("the command {} has an argument above 128 MiB, or too many", name()))
+    } else if args.len() > ARGUMENTS_MAX || args.iter().any(|word| word.len() > STRING_BYTES_MAX) {
+        Some(format!("the command {} has an argument above 512 MiB, or too many", name()))
     } else {
         // The importer's user may do more than a source should, such as change passwords.
         let is_plain = resolve(args).is_ok_and(|spec| !spec.is_of_node() && !spec.has(Flag::Admin));
