@@ -54,7 +54,10 @@ pub enum Cause {
     #[error("the disk of this replica or of the leader is full: free some space")]
     DiskFull,
     /// The group is not founded yet, or this replica is not one of its members.
-    #[error("this replica is in no group: start all founders, or add it with change_members")]
+    #[error(
+        "this replica is in no group: it was removed, or waits for the other founders, \
+         or for add_voter at a member"
+    )]
     NotMember,
     /// The replica has found a damaged file, and waits for a copy from another member.
     #[error("this replica is repairing a damaged file: ask another replica")]

@@ -83,7 +83,7 @@ pub use error::{Cause, Error, Failure};
 pub use machine::{Command, Position, Snapshot, StateMachine};
 pub use offline::{Survivor, force_recovery, force_recovery_as, inspect};
 pub use replica::Replica;
-pub use status::{Member, Problem, Status};
+pub use status::{Counters, Leader, Member, Problem, Status, Transfer};
 pub use ticket::Ticket;
 #[cfg(feature = "tls")]
 pub use tls::Tls;

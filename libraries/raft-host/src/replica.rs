@@ -8,11 +8,11 @@
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::driver::{self, Handle};
 use crate::host::{AnyMachine, Change, Freshness, Request, View};
-use crate::{Cause, Config, DiskMachine, Error, Failure, StateMachine, Status, Ticket};
+use crate::{Cause, Config, DiskMachine, Error, Failure, Leader, StateMachine, Status, Ticket};
 
 /// One running member of a group. Clones are cheap, and refer to the same replica.
 ///
@@ -123,12 +123,41 @@ impl<M: Send + 'static> Replica<M> {
         self.query(Freshness::Linearizable, |view| view.version).await
     }
 
+    /// Makes the replica at this address a voter, and leaves all other members as they are.
+    ///
+    /// Start that replica first, with [`Config::joining`]. It catches up before it counts. The call
+    /// also promotes a learner, and takes back a member that runs on a new directory. The call
+    /// gives up after a minute without progress, and may be repeated.
+    ///
+    /// The leader applies the change to the members that the group has then, so concurrent calls
+    /// for different addresses all take effect. A leader of release 0.5.0 can't do that, and the
+    /// call then fails with [`Cause::Invalid`].
+    pub async fn add_voter(&self, address: &str) -> Result<(), Error> {
+        self.change(Change::AddVoter(address.to_owned())).await
+    }
+
+    /// Like [`Replica::add_voter`], for a member that only receives the log. A voter at this
+    /// address stays a voter.
+    pub async fn add_learner(&self, address: &str) -> Result<(), Error> {
+        self.change(Change::AddLearner(address.to_owned())).await
+    }
+
+    /// Removes the voter or learner at this address, and leaves all other members as they are, like
+    /// [`Replica::add_voter`]. Stop that replica afterwards, and delete its directory.
+    ///
+    /// The call succeeds for a member that was removed earlier, and so may be repeated.
+    pub async fn remove_member(&self, address: &str) -> Result<(), Error> {
+        self.change(Change::Remove(address.to_owned())).await
+    }
+
     /// Makes the replicas at these addresses the group's members, whatever the members are now.
+    /// So this call can undo another caller's change, which [`Replica::add_voter`] can't.
     ///
     /// Start each new member first, with [`Config::joining`]. A new voter catches up before it
     /// counts. A member that runs on a new directory is replaced by that new replica, so the
     /// unchanged list brings back a member that has lost its disk. Stop a removed member
-    /// afterwards, and delete its directory. The call gives up after a minute, and may be repeated.
+    /// afterwards, and delete its directory. The call gives up after a minute without progress, and
+    /// may be repeated.
     pub async fn change_members(
         &self,
         voters: &[impl AsRef<str>],
@@ -136,15 +165,13 @@ impl<M: Send + 'static> Replica<M> {
     ) -> Result<(), Error> {
         let voters = voters.iter().map(|address| address.as_ref().to_owned()).collect();
         let learners = learners.iter().map(|&address| address.to_owned()).collect();
-        let change = Change::Members { voters, learners };
-        self.submit(|reply| Request::Change { change, reply }).await
+        self.change(Change::Members { voters, learners }).await
     }
 
     /// Ends the leader's term, and lets the voter at this address campaign first. That voter nearly
     /// always wins; [`Replica::status`] tells.
     pub async fn transfer_leadership(&self, address: &str) -> Result<(), Error> {
-        let change = Change::Leader(address.to_owned());
-        self.submit(|reply| Request::Change { change, reply }).await
+        self.change(Change::Leader(address.to_owned())).await
     }
 
     /// Returns this replica's view of the group, without asking any other member.
@@ -152,6 +179,28 @@ impl<M: Send + 'static> Replica<M> {
         let (reply, receiver) = oneshot::channel();
         self.handle.send(Request::Status(reply)).await?;
         receiver.await.map_err(|_| Error::NotApplied(Cause::Stopped))
+    }
+
+    /// Returns a watch on [`Replica::status`]. A new leader shows at once, and anything else within
+    /// a tenth of the election timeout. The watch closes when the replica stops, and its last value
+    /// names no leader.
+    ///
+    /// Don't hold a borrow of the value for long, since the replica waits for it.
+    pub fn watch(&self) -> watch::Receiver<Status> {
+        let mut receiver = self.handle.watches.status.clone();
+        receiver.mark_unchanged();
+        receiver
+    }
+
+    /// Like [`Replica::watch`], but changes only with the leader or its term; `None` while this
+    /// replica knows no leader.
+    ///
+    /// A leader that is cut off learns so only later, so two replicas may both take themselves for
+    /// the leader for a while. Let the state machine check the [`Leader::term`] where that matters.
+    pub fn watch_leader(&self) -> watch::Receiver<Option<Leader>> {
+        let mut receiver = self.handle.watches.leader.clone();
+        receiver.mark_unchanged();
+        receiver
     }
 
     /// Stops the replica for all clones, and returns like [`Replica::stopped`].
@@ -170,6 +219,10 @@ impl<M: Send + 'static> Replica<M> {
     /// is the failure that stopped the replica.
     pub async fn stopped(&self) -> Result<(), Failure> {
         self.handle.stopped().await
+    }
+
+    async fn change(&self, change: Change) -> Result<(), Error> {
+        self.submit(|reply| Request::Change { change, reply }).await
     }
 
     /// Sends a request that may change the group, and waits for its result.

@@ -1,5 +1,5 @@
-//! A replica's view of its group, for [`Replica::status`](crate::Replica::status). `host/report.rs`
-//! fills it in.
+//! A replica's view of its group, for [`Replica::status`](crate::Replica::status) and the
+//! watches. `host/report.rs` fills it in.
 
 /// The state of a replica at one point in time, and its view of the group. The view may be
 /// outdated.
@@ -24,6 +24,12 @@ pub struct Status {
     pub snapshot_index: u64,
     /// The members, this replica included. Before the group exists, these are its founders.
     pub members: Vec<Member>,
+    /// The size of the log's entries in memory that no snapshot covers.
+    pub log_bytes: u64,
+    /// The snapshots that this replica is sending or receiving.
+    pub transfers: Vec<Transfer>,
+    /// The totals since this replica's start.
+    pub counters: Counters,
 }
 
 impl Status {
@@ -31,6 +37,63 @@ impl Status {
     pub fn is_leader(&self) -> bool {
         self.leader.as_ref() == Some(&self.address)
     }
+}
+
+/// The leader of one term, for [`Replica::watch_leader`](crate::Replica::watch_leader).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The leader's address.
+    pub address: String,
+    /// The leader's term. Each later leader has a higher term, so it can serve as a fencing token.
+    pub term: u64,
+    /// Whether the leader is this replica.
+    pub is_local: bool,
+}
+
+impl Leader {
+    pub(crate) fn of(status: &Status) -> Option<Self> {
+        let address = status.leader.clone()?;
+        Some(Self { address, term: status.term, is_local: status.is_leader() })
+    }
+}
+
+/// The progress of a snapshot on its way to a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Transfer {
+    /// The receiver's address, which may be this replica's.
+    pub to: String,
+    /// The last entry that the snapshot covers.
+    pub index: u64,
+    /// The bytes that the receiver has stored.
+    pub stored_bytes: u64,
+    /// The size of the snapshot's file.
+    pub total_bytes: u64,
+}
+
+/// The totals of one replica since its start, for metrics. Each only rises.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counters {
+    /// The commands that this replica's callers have proposed, whatever their results.
+    pub proposals: u64,
+    /// The reads of this replica's callers, whatever their results.
+    pub reads: u64,
+    /// The elections in which this replica has run. A lost pre-vote does not count.
+    pub elections: u64,
+    /// The times that this replica has found a leader, or has become one.
+    pub leader_changes: u64,
+    /// The durable writes to the log. Each takes one sync.
+    pub log_writes: u64,
+    /// The bytes of those writes, with their padding.
+    pub log_written_bytes: u64,
+    /// The snapshots that this replica has written of its own state.
+    pub snapshots_taken: u64,
+    /// The snapshots that this replica has delivered to other members.
+    pub snapshots_sent: u64,
+    /// The snapshots that this replica has received from other members.
+    pub snapshots_received: u64,
 }
 
 /// One member in a [`Status`].
@@ -69,4 +132,7 @@ pub enum Problem {
     /// The member's last [digest](crate::StateMachine::digest) differs from this replica's.
     #[error("has another state than this replica: the state machine is not deterministic")]
     Diverged,
+    /// A peer has told this replica of its removal, which its own log lacks.
+    #[error("was removed: stop it, and delete its directory")]
+    Removed,
 }

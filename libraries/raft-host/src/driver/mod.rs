@@ -11,6 +11,7 @@
 mod directory;
 mod links;
 mod tcp;
+mod watchers;
 mod workers;
 
 use std::pin::pin;
@@ -23,6 +24,7 @@ use links::{Links, Outbox};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep_until};
+use watchers::{Watchers, Watches};
 use workers::Workers;
 
 use crate::error::panic_text;
@@ -59,6 +61,7 @@ pub(crate) struct Handle<M> {
     requests: mpsc::Sender<Request<M>>,
     /// The result of the run; `None` while the replica runs.
     outcome: watch::Receiver<Option<Result<(), Failure>>>,
+    pub(crate) watches: Watches,
 }
 
 impl<M> Handle<M> {
@@ -77,7 +80,11 @@ impl<M> Handle<M> {
 
 impl<M> Clone for Handle<M> {
     fn clone(&self) -> Self {
-        Self { requests: self.requests.clone(), outcome: self.outcome.clone() }
+        Self {
+            requests: self.requests.clone(),
+            outcome: self.outcome.clone(),
+            watches: self.watches.clone(),
+        }
     }
 }
 
@@ -104,7 +111,9 @@ pub(crate) async fn start<M: Send + 'static>(
     let links = Links::new(transport, config, inbox);
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
     let (started, has_started) = oneshot::channel();
-    let driver = Driver { host, links, workers, started: Some(started), origin: Instant::now() };
+    let (watchers, watches) = Watchers::new(host.status());
+    let driver =
+        Driver { host, links, workers, watchers, started: Some(started), origin: Instant::now() };
     let running = tokio::spawn(driver.run(queue, notices));
 
     let (report, outcome) = watch::channel(None);
@@ -113,12 +122,13 @@ pub(crate) async fn start<M: Send + 'static>(
         let result = running.await.unwrap_or_else(|error| Err(aborted(error)));
         // The threads hold the directory's lock, and have reported their panics.
         let _ = spawn_blocking(|| threads.map(std::thread::JoinHandle::join)).await;
-        if let Err(failure) = &result {
-            log::error!("{address}: {failure}");
+        match &result {
+            Ok(()) => log::info!("{address}: has stopped"),
+            Err(failure) => log::error!("{address}: {failure}"),
         }
         report.send_replace(Some(result));
     });
-    let handle = Handle { requests, outcome };
+    let handle = Handle { requests, outcome, watches };
     if has_started.await.is_err() {
         handle.stopped().await?;
     }
@@ -129,6 +139,7 @@ struct Driver<M> {
     host: Host<M>,
     links: Links<M>,
     workers: Workers<M>,
+    watchers: Watchers,
     /// Ends the wait of [`start`].
     started: Option<oneshot::Sender<()>>,
     /// The instant at which the host's time is zero.
@@ -222,6 +233,9 @@ impl<M: Send + 'static> Driver<M> {
                 Output::Write(frame) => self.workers.write(frame),
                 Output::Run(job) => self.workers.run(job),
             }
+        }
+        if let Some(status) = self.host.take_report() {
+            self.watchers.report(status);
         }
     }
 }

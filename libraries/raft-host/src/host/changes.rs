@@ -15,15 +15,25 @@ use super::Reply;
 use crate::config::check_addresses;
 use crate::{Cause, Error};
 
-/// A leader may take this long for a change of members, since new members must copy the state.
-const CHANGE_TIMEOUT_MICROS: u64 = 60_000_000;
+/// A change of members fails after this long without progress. The leader reports the progress of
+/// new voters, which must copy the state (`catch_up.rs`).
+pub(super) const CHANGE_TIMEOUT_MICROS: u64 = 60_000_000;
+/// A leader that has not refused an attempt within this time is working on it.
+const REFUSAL_MICROS_MAX: u64 = 5_000_000;
 /// Changes beyond this number are refused. A leader runs one at a time.
 const WAITING_MAX: usize = 16;
 
 /// The goal of a change, by the members' addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    Members { voters: Vec<String>, learners: Vec<String> },
+    Members {
+        voters: Vec<String>,
+        learners: Vec<String>,
+    },
+    AddVoter(String),
+    /// Never demotes a voter, since a repetition could otherwise undo a later promotion.
+    AddLearner(String),
+    Remove(String),
     Leader(String),
 }
 
@@ -31,8 +41,16 @@ impl Change {
     pub(super) fn addresses(&self) -> Vec<&String> {
         match self {
             Self::Members { voters, learners } => voters.iter().chain(learners).collect(),
-            Self::Leader(address) => vec![address],
+            Self::AddVoter(address)
+            | Self::AddLearner(address)
+            | Self::Remove(address)
+            | Self::Leader(address) => vec![address],
         }
+    }
+
+    /// Whether the change names one member, and leaves the others to the leader.
+    pub(super) fn is_of_one_member(&self) -> bool {
+        matches!(self, Self::AddVoter(_) | Self::AddLearner(_) | Self::Remove(_))
     }
 
     /// Checks the addresses, without a look at the group.
@@ -63,8 +81,8 @@ struct Waiting {
 enum Stage {
     /// The change waits for a reachable leader.
     Due,
-    /// The change waits for the leader's reply.
-    Sent,
+    /// The change has waited for the leader's reply since this time.
+    Sent(Time),
     /// The next tick repeats the change.
     Postponed,
 }
@@ -87,12 +105,19 @@ impl Changes {
     /// Returns the next change to send to the leader.
     pub(super) fn next_attempt(&mut self, now: Time) -> Option<(u64, Change)> {
         let (&id, waiting) = self.0.iter_mut().find(|(_, waiting)| waiting.stage == Stage::Due)?;
-        if waiting.attempts == 0 && matches!(waiting.change, Change::Members { .. }) {
+        if waiting.attempts == 0 && !matches!(waiting.change, Change::Leader(_)) {
             waiting.deadline = now + CHANGE_TIMEOUT_MICROS;
         }
         waiting.attempts += 1;
-        waiting.stage = Stage::Sent;
+        waiting.stage = Stage::Sent(now);
         Some((id, waiting.change.clone()))
+    }
+
+    /// Extends the deadline of a change whose new voters have made progress.
+    pub(super) fn on_progress(&mut self, id: u64, now: Time) {
+        if let Some(waiting) = self.0.get_mut(&id) {
+            waiting.deadline = now + CHANGE_TIMEOUT_MICROS;
+        }
     }
 
     /// Handles a leader's reply: answers the caller, or postpones the change if a later attempt may
@@ -131,10 +156,9 @@ impl Changes {
     /// `obstacle` is the replica's own guess at the cause; [`Cause::Timeout`] if it has none.
     pub(super) fn on_tick(&mut self, time: Time, obstacle: &Cause) {
         for (_, waiting) in self.0.extract_if(.., |_, waiting| waiting.deadline <= time) {
-            // A leader's refusal says more than a bare timeout.
-            let cause = match waiting.last_cause {
-                Some(refusal) if *obstacle == Cause::Timeout => refusal,
-                _ => obstacle.clone(),
+            let cause = match obstacle {
+                Cause::Timeout => waiting.cause_of_timeout(),
+                obstacle => obstacle.clone(),
             };
             let _ = waiting.caller.send(Err(Error::new(waiting.attempts > 0, cause)));
         }
@@ -145,5 +169,21 @@ impl Changes {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+}
+
+impl Waiting {
+    /// The reason why a reachable leader has not finished the change by its deadline.
+    fn cause_of_timeout(&self) -> Cause {
+        let is_accepted =
+            matches!(self.stage, Stage::Sent(at) if self.deadline.since(at) > REFUSAL_MICROS_MAX);
+        // The refusals of earlier attempts say nothing about one that a leader has accepted.
+        if !is_accepted {
+            return self.last_cause.clone().unwrap_or(Cause::Timeout);
+        }
+        match self.change {
+            Change::Members { .. } | Change::AddVoter(_) | Change::Leader(_) => Cause::Lagging,
+            Change::AddLearner(_) | Change::Remove(_) => Cause::Timeout,
+        }
     }
 }

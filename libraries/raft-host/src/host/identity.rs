@@ -107,6 +107,11 @@ impl Identity {
         (ours.id == theirs.id).then_some(theirs.own)
     }
 
+    /// Whether any current, former or future member has this address.
+    pub(super) fn knows_address(&self, address: &str) -> bool {
+        self.group.iter().flat_map(|group| group.roster.values()).any(|it| it.address == address)
+    }
+
     pub(super) fn address_of(&self, id: ReplicaId) -> Option<&String> {
         Some(&self.group.as_ref()?.roster.get(&id)?.address)
     }

@@ -3,7 +3,8 @@
 //! A *change* names the wanted members or the wanted leader by address (`changes.rs`). The leader
 //! runs one change at a time: it waits for links to the addresses, finds the replica id of each,
 //! and then asks the Raft core. A link's hello shows the peer's disk and group. A new disk gets a
-//! new id in the roster (`identity.rs`).
+//! new id in the roster (`identity.rs`). For a change of one member, the leader takes the other
+//! members from its configuration in the same step in which the core begins the change.
 //!
 //! Invariants: a batch is refused only if it is in no log; a change is reported invalid only before
 //! it has changed the configuration.
@@ -12,11 +13,14 @@ use std::collections::VecDeque;
 
 use flotilla_raft::{Index, Input, Payload, Refusal, ReplicaId, RequestId, Time};
 
+use super::catch_up::{CatchUp, Distance};
+use super::changes::CHANGE_TIMEOUT_MICROS;
 use super::control::Versions;
 use super::identity::{Group, ROSTER_MAX};
 use super::packet::Packet;
 use super::{Change, Host, LinkId, batch};
 use crate::Cause;
+use crate::config::MEMBERS_MAX;
 
 /// The id of the core's requests whose answer the host does not need. All other ids begin at 1.
 const UNANSWERED: RequestId = RequestId(0);
@@ -47,6 +51,11 @@ pub(super) struct RunningChange {
     links_due_at: Time,
     /// The request to the core, once all addresses have their ids.
     request: Option<RequestId>,
+    /// The future voters, which must catch up. Empty before the first request to the core.
+    newcomers: Vec<ReplicaId>,
+    catch_up: CatchUp,
+    /// The time of the last progress of the future voters, or of the change's beginning.
+    advanced_at: Time,
 }
 
 impl<M: Send + 'static> Host<M> {
@@ -124,6 +133,18 @@ impl<M: Send + 'static> Host<M> {
         self.leading = Leading::default();
     }
 
+    /// Passes a caller's change to the leader, which may be this replica.
+    pub(super) fn send_change(&mut self, leader: ReplicaId, id: u64, change: Change) {
+        match self.peers.route(leader) {
+            _ if leader == self.raft.id() => self.begin_change(id, None, change),
+            Some(link) if change.is_of_one_member() && self.peers.has_first_protocol(link) => {
+                let reason = "the leader has release 0.5.0: upgrade it, or call change_members";
+                self.changes.on_answer(id, Err(Cause::Invalid(reason.to_owned())));
+            }
+            _ => self.peers.send_to(leader, &Packet::Change { id, change }),
+        }
+    }
+
     /// Begins the change `id`, or answers with a refusal. `origin` is the link to the replica that
     /// asks, or `None` for this replica.
     pub(super) fn begin_change(&mut self, id: u64, origin: Option<LinkId>, change: Change) {
@@ -141,8 +162,16 @@ impl<M: Send + 'static> Host<M> {
             return self.answer_change(id, origin, admitted);
         }
         let links_due_at = self.now + LINK_WAIT_TIMEOUTS * self.settings.election_micros;
-        self.leading.change =
-            Some(RunningChange { id, origin, change, links_due_at, request: None });
+        self.leading.change = Some(RunningChange {
+            id,
+            origin,
+            change,
+            links_due_at,
+            request: None,
+            newcomers: Vec::new(),
+            catch_up: CatchUp::default(),
+            advanced_at: self.now,
+        });
         self.advance_change();
     }
 
@@ -156,23 +185,80 @@ impl<M: Send + 'static> Host<M> {
         let is_known = |address: &&String| {
             **address == self.identity.address || self.peers.hello_at(address).is_some()
         };
-        if self.now < running.links_due_at && !running.change.addresses().iter().all(is_known) {
+        let needs_links = !matches!(running.change, Change::Remove(_));
+        let has_links = running.change.addresses().iter().all(is_known);
+        if needs_links && !has_links && self.now < running.links_due_at {
+            return;
+        }
+        // The core would refuse now. An id that was bound for a refused change becomes unusable
+        // once another change has added a higher one.
+        let is_settled = self.raft.has_commit_of_term()
+            && self.raft.is_configuration_committed()
+            && !self.raft.configuration().is_joint();
+        if !is_settled {
             return;
         }
         let change = running.change.clone();
+        let is_repetition = !running.newcomers.is_empty();
         let id = RequestId(self.next_id());
         match self.input_for(id, &change) {
-            Ok(input) => {
-                self.leading.change.as_mut().expect("the change is running").request = Some(id);
-                self.step(input);
-            }
+            Ok(input) => self.start_request(id, input),
+            // The first request has added learners, and an invalid change must have had no effect.
+            Err(_) if is_repetition => self.finish_change(Err(Cause::Lagging)),
             Err(reason) => self.finish_change(Err(Cause::Invalid(reason))),
         }
     }
 
+    fn start_request(&mut self, id: RequestId, input: Input) {
+        let running = self.leading.change.as_mut().expect("the change is running");
+        running.request = Some(id);
+        if let Input::ChangeMembership { voters, .. } = &input {
+            running.newcomers.clone_from(voters);
+            running.newcomers.retain(|id| !self.raft.configuration().is_voter(*id));
+        }
+        self.step(input);
+    }
+
+    /// Tells the asking replica if the future voters have made progress since the last call.
+    pub(super) fn check_catch_up(&mut self) {
+        let Some(running) = &self.leading.change else { return };
+        let distance = self.distance_of(&running.newcomers);
+        let running = self.leading.change.as_mut().expect("the change is running");
+        if running.newcomers.is_empty() || !running.catch_up.has_advanced(distance) {
+            return;
+        }
+        running.advanced_at = self.now;
+        match running.origin {
+            Some(link) if self.peers.has_first_protocol(link) => {}
+            Some(link) => self.peers.send(link, &Packet::ChangeAdvances { id: running.id }),
+            None => self.changes.on_progress(running.id, self.now),
+        }
+    }
+
+    fn distance_of(&self, newcomers: &[ReplicaId]) -> Distance {
+        let core = self.raft.status();
+        let mut distance = Distance::default();
+        for follower in core.followers.iter().filter(|it| newcomers.contains(&it.id)) {
+            distance.entries += core.last_index.0 - follower.matched.0;
+            if let Some(bytes) = self.transfers.stored_bytes_at(follower.id) {
+                *distance.snapshot_bytes.get_or_insert(0) += bytes;
+            } else if follower.next < core.first_index && self.peers.is_fit(follower.id) {
+                distance.awaits_leader = true;
+            }
+        }
+        distance
+    }
+
     /// Takes the core's answer to a request, which may be that of the running change.
     pub(super) fn on_core_answer(&mut self, id: RequestId, result: Result<(), Refusal>) {
-        if self.leading.change.as_ref().is_none_or(|running| running.request != Some(id)) {
+        let Some(running) = self.leading.change.as_mut().filter(|it| it.request == Some(id)) else {
+            return;
+        };
+        // The core's patience is a fixed number of rounds and timeouts. The next tick asks again.
+        let is_hopeful = self.now.since(running.advanced_at) < CHANGE_TIMEOUT_MICROS
+            && running.newcomers.iter().all(|id| self.peers.route(*id).is_some());
+        if result == Err(Refusal::NotCaughtUp) && is_hopeful {
+            running.request = None;
             return;
         }
         self.finish_change(result.map_err(|refusal| match refusal {
@@ -198,6 +284,27 @@ impl<M: Send + 'static> Host<M> {
                 let voters = voters.iter().map(|it| self.admit(it)).collect::<Result<_, _>>()?;
                 let learners =
                     learners.iter().map(|it| self.admit(it)).collect::<Result<_, _>>()?;
+                Ok(Input::ChangeMembership { id, voters, learners })
+            }
+            Change::AddVoter(address) | Change::AddLearner(address) => {
+                let (mut voters, mut learners) = self.members_apart_from(address);
+                if voters.len() + learners.len() >= MEMBERS_MAX {
+                    return Err(format!("a group has at most {MEMBERS_MAX} members"));
+                }
+                let had_vote = voters.len() < self.raft.configuration().voters.len();
+                let gets_vote = had_vote || matches!(change, Change::AddVoter(_));
+                let list = if gets_vote { &mut voters } else { &mut learners };
+                list.push(self.admit(address)?);
+                Ok(Input::ChangeMembership { id, voters, learners })
+            }
+            Change::Remove(address) => {
+                if !self.identity.knows_address(address) {
+                    return Err(format!("{address} has never been a member"));
+                }
+                let (voters, learners) = self.members_apart_from(address);
+                if voters.is_empty() {
+                    return Err(format!("{address} is the only voter: add another first"));
+                }
                 Ok(Input::ChangeMembership { id, voters, learners })
             }
             Change::Leader(address) => {
@@ -254,6 +361,15 @@ impl<M: Send + 'static> Host<M> {
         // every member of its configuration after a restart.
         self.publish_identity();
         Ok(id)
+    }
+
+    /// The voters and the learners that have other addresses than this.
+    fn members_apart_from(&self, address: &str) -> (Vec<ReplicaId>, Vec<ReplicaId>) {
+        let is_other =
+            |id: &ReplicaId| self.identity.address_of(*id).is_none_or(|it| it != address);
+        let others = |ids: &[ReplicaId]| ids.iter().copied().filter(is_other).collect();
+        let configuration = self.raft.configuration();
+        (others(&configuration.voters), others(&configuration.learners))
     }
 
     /// The newest member that has this address.

@@ -28,6 +28,7 @@ mod any_machine;
 mod applier;
 mod applying;
 mod batch;
+mod catch_up;
 mod changes;
 mod compaction;
 mod control;
@@ -69,8 +70,8 @@ use leading::Leading;
 pub(crate) use ledger::Application;
 use packet::Packet;
 pub(crate) use packet::packet_length;
-pub(crate) use peers::LinkId;
 use peers::Peers;
+pub(crate) use peers::{LinkId, NO_ANSWER_YET};
 use proposals::Proposals;
 use reads::Reads;
 pub(crate) use reads::{Freshness, Query, View};
@@ -79,7 +80,7 @@ use settings::Settings;
 use tokio::sync::oneshot;
 use transfers::Transfers;
 
-use crate::{COMMAND_BYTES_MAX, Cause, Error, Failure, Status, Ticket};
+use crate::{COMMAND_BYTES_MAX, Cause, Counters, Error, Failure, Status, Ticket};
 
 /// A stopping replica waits at most this many election timeouts for other members.
 const STOP_TIMEOUTS: u64 = 4;
@@ -166,6 +167,11 @@ pub(crate) struct Host<M> {
     last_id: u64,
     /// The highest commit index that a leader has sent, which this replica's log may not reach.
     heard_commit: Index,
+    /// The highest index at which, by a peer's word, this replica is no member; 0 if none.
+    removed_at: Index,
+    counters: Counters,
+    /// Whether the watches are due for a new status.
+    is_report_due: bool,
     identity: Identity,
     raft: Raft,
     /// A buffer for the core's effects; empty between two steps.
@@ -214,12 +220,17 @@ impl<M: Send + 'static> Host<M> {
     /// work.
     pub(crate) fn on_request(&mut self, request: Request<M>) {
         let is_running = matches!(self.phase, Phase::Running);
+        self.counters.reads += u64::from(matches!(request, Request::Read { .. }));
         match request {
             Request::Propose { ticket, command, reply } => {
+                self.counters.proposals += 1;
                 match self.check_proposal(ticket, &command) {
                     Ok(()) => self.proposals.add(ticket, &command, reply, self.now),
                     Err(cause) => _ = reply.send(Err(Error::NotApplied(cause))),
                 }
+            }
+            Request::Read { freshness: Freshness::Linearizable, query } if self.is_removed() => {
+                query(Err(Cause::NotMember));
             }
             Request::Read { freshness, query } if is_running => {
                 self.reads.add(freshness, query, self.now);
@@ -323,6 +334,9 @@ impl<M: Send + 'static> Host<M> {
         if !matches!(self.phase, Phase::Running) {
             return Err(Cause::Stopped);
         }
+        if self.is_removed() {
+            return Err(Cause::NotMember);
+        }
         if command.len() > COMMAND_BYTES_MAX {
             return Err(Cause::TooLarge { bytes: command.len() });
         }
@@ -338,6 +352,10 @@ impl<M: Send + 'static> Host<M> {
 
     fn on_written(&mut self, frame: FrameWrite, outcome: FrameOutcome) {
         self.compaction.on_frame(frame.data.len());
+        if matches!(outcome, FrameOutcome::Durable) {
+            self.counters.log_writes += 1;
+            self.counters.log_written_bytes += frame.data.len() as u64;
+        }
         match self.journal.on_written(frame, outcome, self.now) {
             Ok(Some(write)) if self.is_serving() => self.step(Input::Written(write)),
             Ok(_) => {}
@@ -370,7 +388,11 @@ impl<M: Send + 'static> Host<M> {
 
     /// Steps the core, and carries out its effects.
     fn step(&mut self, input: Input) {
+        let term = self.raft.term();
         self.raft.step(self.now, input, &mut self.effects);
+        if self.raft.term() > term && self.raft.status().voted_for == Some(self.raft.id()) {
+            self.counters.elections += 1;
+        }
         self.run_effects();
     }
 
@@ -411,12 +433,15 @@ impl<M: Send + 'static> Host<M> {
     fn on_note(&mut self, note: Note) {
         let address = &self.identity.address;
         match note {
-            Note::LeaderChanged { .. } => {
+            Note::LeaderChanged { leader, .. } => {
+                self.counters.leader_changes += u64::from(leader.is_some());
+                self.is_report_due = true;
                 self.repeat_requests();
                 self.reads.on_leader_changed();
             }
             Note::SteppedDown { .. } => self.on_stepped_down(),
-            Note::BecameLeader { term, .. } => log::info!("{address}: leads term {term}"),
+            // A `LeaderChanged` comes with it.
+            Note::BecameLeader { .. } => {}
             Note::Stalled { what } => log::warn!("{address}: stepping down, stalled by {what:?}"),
         }
     }
@@ -439,6 +464,7 @@ impl<M: Send + 'static> Host<M> {
         // The core's heartbeats fall on the same instants, so one wake-up serves both.
         let period = self.settings.heartbeat_micros;
         self.timers.tick = Time(self.now.0 - self.now.0 % period + period);
+        self.is_report_due = true;
         // Requests that expire in this tick fail with this cause.
         let obstacle = self.obstacle();
         self.proposals.on_tick(self.now, &obstacle);
@@ -453,6 +479,7 @@ impl<M: Send + 'static> Host<M> {
         if self.now >= self.timers.ping {
             self.timers.ping = self.now + self.settings.election_micros;
             self.check_links();
+            self.check_catch_up();
         }
         if self.now >= self.timers.second {
             self.timers.second = self.now + SECOND_MICROS;
@@ -498,11 +525,7 @@ impl<M: Send + 'static> Host<M> {
             }
         }
         while let Some((id, change)) = self.changes.next_attempt(self.now) {
-            if is_leader {
-                self.begin_change(id, None, change);
-            } else {
-                self.peers.send_to(leader, &Packet::Change { id, change });
-            }
+            self.send_change(leader, id, change);
         }
     }
 

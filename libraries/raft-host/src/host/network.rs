@@ -10,13 +10,13 @@
 //!   pings report the last durable frame of the log, and a peer returns the last report after each
 //!   hello.
 
-use flotilla_raft::{Body, EntryKind, Input, Message, Recovered, ReplicaId};
+use flotilla_raft::{Body, EntryKind, Index, Input, Message, Recovered, ReplicaId};
 
 use super::control::Versions;
 use super::identity::{Binding, Group};
 use super::packet::{Hello, Packet, Progress};
 use super::{Host, LinkId, Output, Phase};
-use crate::Failure;
+use crate::{Cause, Failure};
 
 /// The reason why a rolled back directory must not run.
 pub(super) const OUTDATED: &str = "it is an old copy, and lacks writes that it had acknowledged";
@@ -81,6 +81,8 @@ impl<M: Send + 'static> Host<M> {
             Packet::Refused { attempt, cause } => self.proposals.on_refused(attempt, cause),
             Packet::Change { id, change } => self.begin_change(id, Some(link), change),
             Packet::Changed { id, result } => self.changes.on_answer(id, result),
+            Packet::ChangeAdvances { id } => self.changes.on_progress(id, self.now),
+            Packet::Removed(index) => self.on_removed(index),
             Packet::Chunk(message) => self.on_chunk_message(from, message),
             Packet::Digest { index, digest } => self.on_digest(from, index, digest),
             // Hellos and pings never get here, since `on_packet` handles them.
@@ -130,7 +132,34 @@ impl<M: Send + 'static> Host<M> {
         }
         self.found_if_ready();
         self.reroute();
+        self.tell_removed();
         self.advance_change();
+    }
+
+    /// Tells the former members that have a link of their removal. No leader sends them the log, so
+    /// a replica that was down during its removal would never find out.
+    fn tell_removed(&mut self) {
+        if !self.raft.is_configuration_committed() {
+            return;
+        }
+        let configuration = self.raft.configuration();
+        for (replica, link) in self.peers.routes() {
+            let is_removed =
+                !configuration.is_member(replica) && replica <= configuration.highest_id();
+            if is_removed && !self.peers.has_first_protocol(link) {
+                self.peers.send(link, &Packet::Removed(self.raft.commit_index()));
+            }
+        }
+    }
+
+    /// Takes a peer's word that this replica is no member at `index`. The replica's own log counts
+    /// again if it reaches that index: a new learner may have a lower id than a new voter of the
+    /// same change, and so look removed until the change's last entry.
+    fn on_removed(&mut self, index: Index) {
+        self.removed_at = self.removed_at.max(index);
+        if self.is_removed() {
+            self.proposals.fail_all(&Cause::NotMember);
+        }
     }
 
     /// Stops for good if a peer has seen a frame from an earlier run that the disk no longer has.
@@ -225,6 +254,7 @@ impl<M: Send + 'static> Host<M> {
     pub(super) fn check_links(&mut self) {
         let frame = self.journal.log.durable_through();
         self.peers.broadcast(&Packet::Ping { frame, is_disk_full: self.is_disk_full() });
+        self.tell_removed();
         for link in self.peers.silent(self.now, SILENCE_TIMEOUTS * self.settings.election_micros) {
             self.close(link, "the link is silent".to_owned());
         }
@@ -251,12 +281,12 @@ mod tests {
     use std::ops::RangeInclusive;
     use std::sync::atomic::AtomicBool;
 
-    use flotilla_raft::{Entry, Index, Payload, Term};
+    use flotilla_raft::{Entry, Payload, Term};
     use flotilla_storage::{MemoryDisk, Options};
 
     use super::super::{AnyMachine, Event, FrameOutcome, Job};
     use super::*;
-    use crate::{COMMAND_BYTES_MAX, Cause, Config, Snapshot, StateMachine};
+    use crate::{COMMAND_BYTES_MAX, Config, Snapshot, StateMachine};
 
     struct Stateless;
 

@@ -18,6 +18,9 @@
 //! | 11 | chunk | name, number, CRC: numbers, content: bytes |
 //! | 12 | have | name, session, first missing, bits above: numbers |
 //! | 13, 14 | durable, refused snapshot | name |
+//! | 15, 16, 17 | add voter, add learner, remove | id: number, address: bytes |
+//! | 18 | change advances | id: number |
+//! | 19 | removed | index: number |
 //! | 20 | digest | index, digest: numbers |
 //!
 //! A list is a count and that many addresses as bytes. A name is index, term and digest. A cause is
@@ -66,6 +69,11 @@ const CHUNK: u8 = 11;
 const HAVE: u8 = 12;
 const DURABLE: u8 = 13;
 const REFUSED_SNAPSHOT: u8 = 14;
+const ADD_VOTER: u8 = 15;
+const ADD_LEARNER: u8 = 16;
+const REMOVE: u8 = 17;
+const CHANGE_ADVANCES: u8 = 18;
+const REMOVED: u8 = 19;
 const DIGEST: u8 = 20;
 
 /// The causes without fields that a leader sends. Their order is part of the format.
@@ -110,6 +118,13 @@ pub(super) enum Packet {
         id: u64,
         result: Result<(), Cause>,
     },
+    /// The new voters of the change `id` have made progress.
+    ChangeAdvances {
+        id: u64,
+    },
+    /// The receiver is no member of the configuration at this committed index, and its id is too
+    /// low for a new member.
+    Removed(Index),
     /// A part of a snapshot's transfer.
     Chunk(ChunkMessage),
     /// The digest of the sender's state after the entry at `index`.
@@ -197,15 +212,9 @@ impl Packet {
                 put_head(out, REFUSED, &[*attempt]);
                 put_cause(out, cause);
             }
-            Self::Change { id, change: Change::Members { voters, learners } } => {
-                put_head(out, CHANGE_MEMBERS, &[*id]);
-                put_list(out, voters);
-                put_list(out, learners);
-            }
-            Self::Change { id, change: Change::Leader(address) } => {
-                put_head(out, CHANGE_LEADER, &[*id]);
-                put_bytes(out, address.as_bytes());
-            }
+            Self::Change { id, change } => put_change(out, *id, change),
+            Self::ChangeAdvances { id } => put_head(out, CHANGE_ADVANCES, &[*id]),
+            Self::Removed(index) => put_head(out, REMOVED, &[index.0]),
             Self::Changed { id, result } => {
                 put_head(out, CHANGED, &[*id]);
                 out.push(u8::from(result.is_err()));
@@ -261,10 +270,12 @@ impl Packet {
                     learners: take_list(reader)?,
                 },
             },
-            CHANGE_LEADER => Self::Change {
-                id: reader.number("request")?,
-                change: Change::Leader(take_text(reader, "leader")?),
-            },
+            CHANGE_LEADER => take_change(reader, Change::Leader)?,
+            ADD_VOTER => take_change(reader, Change::AddVoter)?,
+            ADD_LEARNER => take_change(reader, Change::AddLearner)?,
+            REMOVE => take_change(reader, Change::Remove)?,
+            CHANGE_ADVANCES => Self::ChangeAdvances { id: reader.number("request")? },
+            REMOVED => Self::Removed(Index(reader.number("index of a removal")?)),
             CHANGED => Self::Changed {
                 id: reader.number("request")?,
                 result: if reader.flag("result")? { Err(take_cause(reader)?) } else { Ok(()) },
@@ -292,6 +303,28 @@ fn take_hello(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
     let Versions { protocol, commands: version } =
         if reader.is_empty() { Versions::default() } else { Versions::decode(reader)? };
     Ok(Hello { run, identity, founders, protocol, version })
+}
+
+fn put_change(out: &mut Vec<u8>, id: u64, change: &Change) {
+    let (tag, address) = match change {
+        Change::Members { voters, learners } => {
+            put_head(out, CHANGE_MEMBERS, &[id]);
+            put_list(out, voters);
+            return put_list(out, learners);
+        }
+        Change::AddVoter(address) => (ADD_VOTER, address),
+        Change::AddLearner(address) => (ADD_LEARNER, address),
+        Change::Remove(address) => (REMOVE, address),
+        Change::Leader(address) => (CHANGE_LEADER, address),
+    };
+    put_head(out, tag, &[id]);
+    put_bytes(out, address.as_bytes());
+}
+
+/// Reads the fields of a change that names one address.
+fn take_change(reader: &mut Reader<'_>, kind: fn(String) -> Change) -> Result<Packet, DecodeError> {
+    let id = reader.number("request")?;
+    Ok(Packet::Change { id, change: kind(take_text(reader, "address")?) })
 }
 
 fn put_list(out: &mut Vec<u8>, addresses: &[String]) {
@@ -440,6 +473,11 @@ mod tests {
                 change: Change::Members { voters: list, learners: Vec::new() },
             },
             Packet::Change { id: 2, change: Change::Leader("b:2".to_owned()) },
+            Packet::Change { id: 2, change: Change::AddVoter("b:2".to_owned()) },
+            Packet::Change { id: 2, change: Change::AddLearner("b:2".to_owned()) },
+            Packet::Change { id: 2, change: Change::Remove("b:2".to_owned()) },
+            Packet::ChangeAdvances { id: 2 },
+            Packet::Removed(Index(9)),
             Packet::Changed { id: 2, result: Ok(()) },
             Packet::Changed { id: 2, result: Err(Cause::Invalid("no".to_owned())) },
             Packet::Chunk(ChunkMessage::Offer { term: Term(3), manifest }),

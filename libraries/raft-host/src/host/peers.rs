@@ -18,6 +18,8 @@ use super::packet::{Hello, Packet, Progress};
 
 /// The pause after a failed dial doubles up to this many heartbeats.
 const BACKOFF_HEARTBEATS_MAX: u64 = 16;
+/// The reason for a missing link, until the first dial has ended.
+pub(crate) const NO_ANSWER_YET: &str = "no answer yet";
 
 /// Numbers the links of one replica, in the order in which they began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -198,6 +200,17 @@ impl Peers {
         self.links.get(&id)?.replica
     }
 
+    /// Whether a link's peer is of release 0.5.0, and would close the link at a newer packet.
+    pub(super) fn has_first_protocol(&self, id: LinkId) -> bool {
+        let hello = self.links.get(&id).and_then(|link| link.hello.as_ref());
+        hello.is_some_and(|hello| hello.protocol == 0)
+    }
+
+    /// The replicas of the group that have a link, each with the link for its packets.
+    pub(super) fn routes(&self) -> Vec<(ReplicaId, LinkId)> {
+        self.routes.iter().map(|(replica, link)| (*replica, *link)).collect()
+    }
+
     /// Whether a replica has a link, and has not reported a full disk.
     pub(super) fn is_fit(&self, replica: ReplicaId) -> bool {
         self.route(replica).is_some_and(|id| !self.links[&id].is_disk_full)
@@ -229,6 +242,6 @@ impl Peers {
     /// The reason why there is no link to an address.
     pub(super) fn dial_error(&self, address: &str) -> &str {
         let dial = self.dials.get(address);
-        dial.and_then(|dial| dial.last_error.as_deref()).unwrap_or("no answer yet")
+        dial.and_then(|dial| dial.last_error.as_deref()).unwrap_or(NO_ANSWER_YET)
     }
 }

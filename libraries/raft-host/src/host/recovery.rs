@@ -30,7 +30,7 @@ use super::{
     AnyMachine, Applier, Changes, Compaction, Digests, Host, Leading, Peers, Phase, Proposals,
     Reads, Settings, Timers, Transfers,
 };
-use crate::{Config, Failure, Survivor};
+use crate::{Config, Counters, Failure, Survivor};
 
 impl<M: Send + 'static> Host<M> {
     /// Creates a host from the files on `disk`, at time zero. `seed` must be random.
@@ -93,6 +93,9 @@ impl<M: Send + 'static> Host<M> {
             recovered_frame: lane.durable_through,
             last_id: 0,
             heard_commit: Index(0),
+            removed_at: Index(0),
+            counters: Counters::default(),
+            is_report_due: false,
             identity,
             effects: Vec::new(),
             peers: Peers::default(),

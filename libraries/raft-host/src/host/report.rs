@@ -1,7 +1,7 @@
 //! Describes the replica and its group, for [`Status`] and for the errors of requests.
 //!
 //! All answers come from this replica's own state and from its peers' hellos (`network.rs`).
-//! Nothing here changes state or asks a peer. A member's id is bound to one disk, so a replica at a
+//! Nothing here decides or asks a peer. A member's id is bound to one disk, so a replica at a
 //! member's address may still be a stranger to that id.
 
 use flotilla_raft::ReplicaId;
@@ -10,6 +10,11 @@ use super::Host;
 use crate::{Cause, Member, Problem, Status};
 
 impl<M: Send + 'static> Host<M> {
+    /// Returns the status for the watches, if a tick has passed or the leader has changed.
+    pub(crate) fn take_report(&mut self) -> Option<Status> {
+        std::mem::take(&mut self.is_report_due).then(|| self.status())
+    }
+
     pub(crate) fn status(&self) -> Status {
         let core = self.raft.status();
         let configuration = self.raft.configuration();
@@ -43,6 +48,9 @@ impl<M: Send + 'static> Host<M> {
                 Some(_) => configuration.members().into_iter().filter_map(member).collect(),
                 None => self.settings.founders.iter().map(founder).collect(),
             },
+            log_bytes: self.raft.log_bytes(),
+            transfers: self.transfers.report(&self.identity, core.commit),
+            counters: self.counters,
         }
     }
 
@@ -101,6 +109,8 @@ impl<M: Send + 'static> Host<M> {
         };
         if is_replacement {
             Some(Problem::NewDirectory)
+        } else if self.is_removed() {
+            Some(Problem::Removed)
         } else if self.is_repairing() {
             Some(Problem::Repairing)
         } else {
@@ -109,7 +119,12 @@ impl<M: Send + 'static> Host<M> {
     }
 
     fn is_member(&self) -> bool {
-        self.raft.configuration().is_member(self.raft.id())
+        self.raft.configuration().is_member(self.raft.id()) && !self.is_removed()
+    }
+
+    /// Whether a peer has told of a removal that this replica's own log does not cover.
+    pub(super) fn is_removed(&self) -> bool {
+        self.raft.commit_index() < self.removed_at
     }
 
     fn is_repairing(&self) -> bool {

@@ -52,6 +52,7 @@ impl<M: Send + 'static> Host<M> {
         match result {
             Ok(stored) => {
                 let meta = Box::new(stored.file.meta.clone());
+                self.counters.snapshots_taken += 1;
                 self.compaction.on_saved(&stored.file);
                 self.keep_snapshot();
                 self.journal.log.snapshot_durable(*stored);

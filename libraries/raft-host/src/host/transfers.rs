@@ -17,10 +17,18 @@ use flotilla_raft::chunks::{
 use flotilla_raft::{Index, Input, Payload, ReplicaId, Term};
 use flotilla_storage::{DiskError, SnapshotFile, StoredSnapshot};
 
+use super::identity::Identity;
 use super::jobs::StoredChunk;
 use super::journal::GROUP;
 use super::packet::Packet;
 use super::{Host, Job, Output};
+use crate::Transfer;
+
+/// A link loses a chunk only if it breaks, and then the sender repeats the chunk at once. An early
+/// repetition would only fill a slow link with copies. At 7 Mbit/s, the window of 4 MiB takes the
+/// time of a retry.
+const SENDER_CONFIG: SenderConfig =
+    SenderConfig { window: 16, retry: 5_000_000, patience: 10_000_000 };
 
 /// The transfers from and to this replica.
 pub(super) struct Transfers {
@@ -61,6 +69,35 @@ impl Transfers {
             sender.on_link_restored();
         }
     }
+
+    /// The bytes that a replica has of the file on its way there; `None` before the first offer.
+    pub(super) fn stored_bytes_at(&self, to: ReplicaId) -> Option<u64> {
+        let sender = self.sending.get(&to)?.sender.as_ref()?;
+        Some(bytes_of(sender.outline().manifest(), sender.acknowledged()))
+    }
+
+    /// Describes the files under way. `commit` is this replica's commit index.
+    pub(super) fn report(&self, identity: &Identity, commit: Index) -> Vec<Transfer> {
+        let sent = self.sending.iter().filter_map(|(&to, Sending { file, .. })| {
+            Some(Transfer {
+                to: identity.address_of(to)?.clone(),
+                index: file.meta.index.0,
+                stored_bytes: self.stored_bytes_at(to).unwrap_or_default(),
+                total_bytes: file.bytes,
+            })
+        });
+        // The receiver also remembers a file that it has finished, or that the log has overtaken.
+        let is_open =
+            |manifest: &Manifest| self.receiving.is_some() && manifest.meta.index > commit;
+        let progress = self.receiver.progress().filter(|(manifest, _)| is_open(manifest));
+        let received = progress.map(|(manifest, chunks)| Transfer {
+            to: identity.address.clone(),
+            index: manifest.meta.index.0,
+            stored_bytes: bytes_of(manifest, chunks),
+            total_bytes: manifest.bytes,
+        });
+        sent.chain(received).collect()
+    }
 }
 
 impl<M: Send + 'static> Host<M> {
@@ -81,9 +118,8 @@ impl<M: Send + 'static> Host<M> {
         let file = file.clone();
         self.journal.log.hold_snapshot(&file.name);
         let outline = self.transfers.outline.as_ref().filter(|(name, _)| *name == file.name);
-        let sender = outline.map(|(_, outline)| {
-            Sender::new(SenderConfig::default(), outline.clone(), term, self.now)
-        });
+        let sender =
+            outline.map(|(_, outline)| Sender::new(SENDER_CONFIG, outline.clone(), term, self.now));
         if sender.is_none() {
             self.outputs.push(Output::Run(Job::Outline(Box::new(file.clone()))));
         }
@@ -97,9 +133,9 @@ impl<M: Send + 'static> Host<M> {
         match result {
             Ok(outline) => {
                 for sending in self.transfers.sending.values_mut().filter(|it| waits(it)) {
-                    let config = SenderConfig::default();
                     let outline = Outline::clone(&outline);
-                    sending.sender = Some(Sender::new(config, outline, sending.term, self.now));
+                    sending.sender =
+                        Some(Sender::new(SENDER_CONFIG, outline, sending.term, self.now));
                 }
                 self.transfers.outline = Some((file.name.clone(), *outline));
             }
@@ -166,6 +202,7 @@ impl<M: Send + 'static> Host<M> {
             }
         }
         for (to, delivered) in reports {
+            self.counters.snapshots_sent += u64::from(delivered.is_some());
             self.step(Input::SnapshotSent { to, delivered });
         }
     }
@@ -205,6 +242,7 @@ impl<M: Send + 'static> Host<M> {
         let receiving = self.transfers.receiving.take();
         let (manifest, _) = receiving.expect("no file replaces one that is being finished");
         self.journal.log.snapshot_durable(*stored);
+        self.counters.snapshots_received += 1;
         let mut tasks = Vec::new();
         self.transfers.receiver.on_finished(manifest.name(), &mut tasks);
         self.run_receiver_tasks(tasks);
@@ -259,4 +297,9 @@ impl<M: Send + 'static> Host<M> {
             self.outputs.push(Output::Run(Job::Discard(temporary)));
         }
     }
+}
+
+/// The size of this many chunks of a file, whose last chunk may be shorter.
+fn bytes_of(manifest: &Manifest, chunks: u32) -> u64 {
+    manifest.bytes.min(u64::from(chunks) * u64::from(manifest.chunk_bytes))
 }

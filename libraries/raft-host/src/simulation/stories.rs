@@ -1,5 +1,7 @@
 //! Single faults, and the exact results that callers and operators see.
 
+mod members;
+
 use flotilla_linearizability::{Call, KeyReply, number_of};
 use flotilla_storage::{Disk as _, Log};
 

@@ -67,7 +67,7 @@ pub(super) struct Node {
     started_at: u64,
     wakes_at: u64,
     /// The end of the last job, since jobs keep their order.
-    jobs_end_at: u64,
+    pub(super) jobs_end_at: u64,
 }
 
 struct Link {

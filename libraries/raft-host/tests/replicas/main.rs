@@ -1,6 +1,7 @@
 //! Real replicas, with sockets on loopback and files in temporary directories.
 
 mod api;
+mod events;
 mod mixed_releases;
 mod processes;
 mod released;

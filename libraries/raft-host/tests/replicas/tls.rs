@@ -6,6 +6,7 @@ use flotilla_raft_host::{Error, Failure, Problem, Tls};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
 use crate::api::{founders, start};
+use crate::events::{collect_lines, logged};
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
@@ -26,6 +27,7 @@ fn settings(trusted: &Authority, issuer: &Authority) -> Tls {
 
 #[tokio::test]
 async fn only_a_replica_with_the_groups_certificate_gets_a_link() {
+    collect_lines();
     let root = tempfile::tempdir().expect("a directory for the test");
     let ours = authority();
     let [mut first, mut second] = founders(root.path());
@@ -47,6 +49,8 @@ async fn only_a_replica_with_the_groups_certificate_gets_a_link() {
             assert!(Instant::now() < deadline, "the dial never ends");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        logged(&second, &format!("{} is unreachable: ", first.address)).await;
+        logged(&first, "can't accept a link: ").await;
         assert_eq!(stranger.stop().await, Ok(()));
     }
 
