@@ -5,7 +5,6 @@
 use std::fmt;
 use std::io::{self, Read};
 
-use crate::host::Application;
 use crate::{Command, Snapshot};
 
 /// The replicated state of a service, in files that outlive a restart.
@@ -61,16 +60,27 @@ pub trait DiskMachine: Send + 'static {
 
 /// The commands for one call of [`DiskMachine::apply`]: all that have committed since the last
 /// call, up to a limit.
-pub struct Commands<'a>(pub(crate) Application<'a>);
+pub struct Commands<'a>(Box<Run<'a>>);
 
-impl Commands<'_> {
+type Apply<'a> = dyn FnMut(Command<'_>) -> io::Result<Vec<u8>> + 'a;
+type Run<'a> = dyn FnOnce(&mut Apply<'_>) -> io::Result<Record> + 'a;
+
+impl<'a> Commands<'a> {
+    /// Takes the body of [`Commands::run`]. The simulation wraps the host's commands in its own.
+    pub(crate) fn new(run: impl FnOnce(&mut Apply<'_>) -> io::Result<Record> + 'a) -> Self {
+        Self(Box::new(run))
+    }
+
     /// Calls `apply` for each command in order, and returns the record to store with their changes.
     ///
     /// `apply` returns the reply, under the rules of
     /// [`StateMachine::try_apply`](crate::StateMachine::try_apply). Its first error ends the run,
     /// as does a stop of the replica. Undo the run's changes then, and return that error.
-    pub fn run(self, apply: impl FnMut(Command<'_>) -> io::Result<Vec<u8>>) -> io::Result<Record> {
-        self.0.run_with_record(apply)
+    pub fn run(
+        self,
+        mut apply: impl FnMut(Command<'_>) -> io::Result<Vec<u8>>,
+    ) -> io::Result<Record> {
+        (self.0)(&mut apply)
     }
 }
 

@@ -69,8 +69,7 @@ mod host;
 mod machine;
 mod offline;
 mod replica;
-#[cfg(test)]
-mod simulation;
+pub mod simulation;
 mod status;
 mod ticket;
 #[cfg(feature = "tls")]

@@ -83,7 +83,7 @@ impl<M: DiskMachine> Methods<M> for OnDisk<M> {
     }
 
     fn apply(&mut self, application: Application<'_>) -> io::Result<()> {
-        self.0.apply(Commands(application))
+        self.0.apply(Commands::new(|apply| application.run_with_record(apply)))
     }
 
     fn sync(&mut self) -> io::Result<()> {

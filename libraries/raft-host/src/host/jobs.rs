@@ -76,7 +76,6 @@ pub(crate) enum Done<M> {
 }
 
 impl<M: Send + 'static> Job<M> {
-    #[cfg(test)]
     pub(crate) fn is_restore(&self) -> bool {
         matches!(self, Self::Machine(_, Task::Restore(_)))
     }

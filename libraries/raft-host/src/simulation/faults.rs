@@ -1,17 +1,14 @@
 //! Random faults, and an operator who follows the guide.
 
 use flotilla_storage::Disk as _;
-use tokio::sync::oneshot;
 
-use super::clients::{Pending, poll};
-use super::world::{FOUNDERS, MILLISECOND, NODES, SECOND, World, address};
+use super::requests::{Pending, change, poll};
+use super::world::{FOUNDERS, MILLISECOND, NODES, Program, SECOND, World, address};
 use crate::host::{Change, Request};
-use crate::{Cause, Failure};
+use crate::{Cause, Failure, Status};
 
-pub(super) fn change(change: Change) -> (Request<super::table::Table>, Pending<()>) {
-    let (reply, pending) = oneshot::channel();
-    (Request::Change { change, reply }, pending)
-}
+/// Covers a change of members that an earlier fault has left waiting for its whole timeout.
+const RECOVERY_MICROS_MAX: u64 = 90 * SECOND;
 
 pub(super) struct Operator {
     /// The only node whose disk loses data, so that a majority always keeps its data.
@@ -22,10 +19,12 @@ pub(super) struct Operator {
     is_unsettled: bool,
     pending: Option<Pending<()>>,
     pub(super) changes: u64,
+    /// The highest version to which the nodes are upgraded.
+    version_max: u32,
 }
 
 impl Operator {
-    pub(super) fn new(world: &mut World) -> Self {
+    pub(super) fn new(world: &mut World<impl Program>, version_max: u32) -> Self {
         Self {
             fragile: world.random.below(FOUNDERS as u64) as usize,
             voters: (0..FOUNDERS).collect(),
@@ -33,11 +32,12 @@ impl Operator {
             is_unsettled: false,
             pending: None,
             changes: 0,
+            version_max,
         }
     }
 
     /// Causes one random fault, or ends some.
-    pub(super) fn disturb(&mut self, world: &mut World) {
+    pub(super) fn disturb(&mut self, world: &mut World<impl Program>) {
         let leader = (0..NODES).find(|&node| world.status(node).is_some_and(|it| it.is_leader()));
         let any = world.random.below(NODES as u64) as usize;
         let node = leader.filter(|_| world.random.below(2) == 0).unwrap_or(any);
@@ -60,16 +60,18 @@ impl Operator {
             15 if !self.is_unsettled => self.choose_members(world),
             16 | 17 => heal(world),
             18 => world.nodes[node].busy_until = world.now + micros,
-            19 => world.nodes[node].files.iter().for_each(|files| files.lock().fails_late = true),
+            19 => world.nodes[node].program.fail_next_change(),
             // Each node gets the new program at its next start.
-            20 => world.nodes.iter_mut().for_each(|node| node.config.version += 1),
+            20 if world.nodes[node].config.version < self.version_max => {
+                world.nodes.iter_mut().for_each(|node| node.config.version += 1);
+            }
             _ => (0..NODES).for_each(|node| world.start(node)),
         }
     }
 
     /// Replaces damaged directories, and repeats the change of members until it is complete.
     /// Returns whether no work is left.
-    pub(super) fn attend(&mut self, world: &mut World) -> bool {
+    pub(super) fn attend(&mut self, world: &mut World<impl Program>) -> bool {
         for node in 0..NODES {
             match &world.nodes[node].failure {
                 None | Some(Failure::DiskFull(_) | Failure::Version(_)) => {}
@@ -81,7 +83,7 @@ impl Operator {
             let Some(result) = poll(pending) else { return false };
             self.pending = None;
             match result {
-                Ok(()) if self.members().all(|node| is_member(world, node)) => self.settle(world),
+                Ok(()) if self.members().all(|node| world.is_member(node)) => self.settle(world),
                 Err(error) => {
                     self.empty_removed(world, error.cause());
                     stop_outdated(world, error.cause());
@@ -97,7 +99,7 @@ impl Operator {
             let (request, pending) = change(goal);
             self.pending = Some(pending);
             let node = world.random.below(NODES as u64) as usize;
-            if is_member(world, node) {
+            if world.is_member(node) {
                 world.request(node, [request]);
             }
         }
@@ -108,7 +110,7 @@ impl Operator {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    fn choose_members(&mut self, world: &mut World) {
+    fn choose_members(&mut self, world: &mut World<impl Program>) {
         let first = world.random.below(NODES as u64) as usize;
         let mut nodes = (first..).map(|node| node % NODES).take(NODES);
         self.voters = nodes.by_ref().take(3 + world.random.below(3) as usize).collect();
@@ -117,7 +119,7 @@ impl Operator {
     }
 
     /// Empties the directories of the removed members.
-    fn settle(&mut self, world: &mut World) {
+    fn settle(&mut self, world: &mut World<impl Program>) {
         self.is_unsettled = false;
         self.changes += 1;
         for node in (0..NODES).filter(|node| !self.members().any(|member| member == *node)) {
@@ -127,7 +129,7 @@ impl Operator {
     }
 
     /// Empties the directory of a replica whose id has become unusable before it was added.
-    fn empty_removed(&mut self, world: &mut World, cause: &Cause) {
+    fn empty_removed(&mut self, world: &mut World<impl Program>, cause: &Cause) {
         let is_named =
             |&node: &usize| cause.to_string().contains(&format!("{} was", address(node)));
         if let Some(node) = (0..NODES).find(is_named) {
@@ -135,13 +137,13 @@ impl Operator {
         }
     }
 
-    fn wipe(&mut self, world: &mut World, node: usize) {
+    fn wipe(&mut self, world: &mut World<impl Program>, node: usize) {
         world.wipe(node);
         self.is_unsettled = true;
     }
 
     /// Flips a bit in one of the fragile node's files, while it runs or before it restarts.
-    fn rot(&mut self, world: &mut World) {
+    fn rot(&mut self, world: &mut World<impl Program>) {
         // Damage in the last frame looks like a torn write, unless a clean stop has sealed the log.
         let stops = world.random.below(2) == 0 && world.nodes[self.fragile].host.is_some();
         if stops {
@@ -162,7 +164,7 @@ impl Operator {
 }
 
 /// Stops a replica whose program is too old to be added.
-fn stop_outdated(world: &mut World, cause: &Cause) {
+fn stop_outdated(world: &mut World<impl Program>, cause: &Cause) {
     let is_named = |&node: &usize| cause.to_string().contains(&format!("{} has", address(node)));
     if let Some(node) = (0..NODES).find(is_named) {
         world.crash(node, false);
@@ -170,7 +172,7 @@ fn stop_outdated(world: &mut World, cause: &Cause) {
 }
 
 /// Ends all faults.
-pub(super) fn heal(world: &mut World) {
+fn heal(world: &mut World<impl Program>) {
     world.isolated.clear();
     for node in 0..NODES {
         world.nodes[node].disk.set_capacity(None);
@@ -178,6 +180,35 @@ pub(super) fn heal(world: &mut World) {
     }
 }
 
-fn is_member(world: &World, node: usize) -> bool {
-    world.status(node).is_some_and(|status| status.is_member)
+/// Ends all faults, and waits until every member is healthy and has applied the whole log.
+/// `are_clients_done` runs in each step, and may fail the wait.
+pub(super) fn recover<P: Program>(
+    world: &mut World<P>,
+    operator: &mut Operator,
+    mut are_clients_done: impl FnMut(&mut World<P>) -> Result<bool, String>,
+) -> Result<(), String> {
+    let deadline = world.now + RECOVERY_MICROS_MAX;
+    // A stop, or a delay on a link or a disk, may still be under way.
+    let earliest = world.now + 2 * SECOND;
+    loop {
+        heal(world);
+        world.run(50 * MILLISECOND);
+        let is_quiet = are_clients_done(world)? & operator.attend(world);
+        let views: Vec<_> = operator.members().map(|node| world.status(node)).collect();
+        let leader = views.iter().flatten().find(|view| view.is_leader());
+        let is_healthy = |view: &Status| {
+            leader.is_some_and(|leader| view.applied_index == leader.last_index)
+                && view.members.len() == views.len()
+                && view.members.iter().all(|member| member.problem.is_none())
+        };
+        if is_quiet
+            && world.now > earliest
+            && views.iter().all(|it| it.as_ref().is_some_and(is_healthy))
+        {
+            return Ok(());
+        }
+        if world.now >= deadline {
+            return Err(format!("the group does not recover: {views:#?}"));
+        }
+    }
 }

@@ -1,151 +1,241 @@
-//! Runs real hosts, with the real log on disks in memory, in virtual time.
+//! Tests your state machine under seeded faults, in virtual time.
 //!
-//! A seed determines a whole run. `SEEDS=100..200 cargo test -p flotilla-raft-host seeded` tries
-//! other seeds than the usual ones.
+//! A [`Simulation`] runs five real replicas in one thread, with their logs in memory. The replicas
+//! crash, stall, lose links and disks, restore snapshots, and change their members. Meanwhile a
+//! *reference machine* applies each committed command once, and meets no fault. Every reply of
+//! every replica must equal the reference machine's, and so must each [digest] and [view].
+//!
+//! ```
+//! # use std::io::{self, Read};
+//! # use flotilla_raft_host::{Snapshot, StateMachine};
+//! # #[derive(Default)]
+//! # struct Journal(Vec<u8>);
+//! # impl StateMachine for Journal {
+//! #     fn apply(&mut self, command: &[u8]) -> Vec<u8> {
+//! #         self.0.extend(command);
+//! #         self.0.len().to_string().into_bytes()
+//! #     }
+//! #     fn snapshot(&self) -> Snapshot {
+//! #         self.0.clone().into()
+//! #     }
+//! #     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+//! #         self.0.clear();
+//! #         snapshot.read_to_end(&mut self.0).map(drop)
+//! #     }
+//! # }
+//! use flotilla_raft_host::simulation::Simulation;
+//!
+//! Simulation::in_memory(Journal::default)
+//!     .run(0..2, |random| format!("line {}", random.below(100)))
+//!     .unwrap();
+//! ```
+//!
+//! The simulation finds only differences that a reply, a digest or a view shows. A seed repeats its
+//! run exactly, if the machine is deterministic.
+//!
+//! [digest]: crate::StateMachine::digest
+//! [view]: Simulation::with_view
 
-mod clients;
 mod faults;
-mod files;
-mod machines;
-mod stories;
-mod table;
+mod observed;
+mod reference;
+mod requests;
+mod sandbox;
+#[cfg(test)]
+mod tests;
 mod world;
 
+use std::fmt;
 use std::ops::Range;
-use std::panic::catch_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
 
-use clients::{Clients, KEYS, Pending, poll, read};
-use faults::{Operator, heal};
-use flotilla_linearizability::{Call, KeyReply, Operation, Outcome};
-use world::{MILLISECOND, SECOND, World};
+use faults::{Operator, recover};
+pub use flotilla_raft::SplitMix64;
+use observed::{Kind, UserProgram};
+use reference::{Reference, SharedReference};
+use requests::proposal;
+use sandbox::Sandbox;
+use world::{MILLISECOND, NODES, SECOND, World};
 
-const USUAL_SEEDS: Range<u64> = 0..12;
+use crate::error::panic_text;
+use crate::{COMMAND_BYTES_MAX, DiskMachine, Failure, StateMachine};
+
+/// The virtual time for which a run has faults.
 const FAULTS_MICROS: u64 = 12 * SECOND;
-/// Clients and the operator look for results this often.
-const STEP_MICROS: u64 = MILLISECOND;
-/// Covers a change of members that an earlier fault has left waiting for its whole timeout.
-const RECOVERY_MICROS_MAX: u64 = 90 * SECOND;
+/// The clients and the operator act this often.
+const STEP_MICROS: u64 = 20 * MILLISECOND;
+/// A client proposes up to this many commands at once, which then share an entry.
+const BURST_MAX: u64 = 3;
 
-/// The events of some runs, which show that the runs reach the rare paths.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Tally {
-    succeeded: u64,
-    unknown: u64,
-    not_applied: u64,
-    restores: u64,
-    changes: u64,
+/// Creates a machine, whose files belong into this directory.
+type Factory<M> = Arc<dyn Fn(&Path) -> M>;
+/// Describes a machine's state.
+type View<M> = Arc<dyn Fn(&M) -> String + Send + Sync>;
+
+/// A test of one kind of machine. See the [module's page](self).
+pub struct Simulation<M> {
+    kind: Kind<M>,
+    factory: Factory<M>,
+    view: Option<View<M>>,
+    version: u32,
 }
 
-#[test]
-fn seeded_faults_keep_histories_linearizable_and_the_group_recovers() {
-    let seeds = std::env::var("SEEDS").map_or(USUAL_SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("SEEDS is a range, such as 100..200");
-        first.parse().expect("a first seed")..end.parse().expect("a last seed")
-    });
-    let mut tally = Tally::default();
-    for seed in seeds {
-        let run = catch_unwind(std::panic::AssertUnwindSafe(|| run(seed, &mut tally)));
-        assert!(run.is_ok(), "repeat this run with SEEDS={seed}..{}", seed + 1);
+impl<M: StateMachine> Simulation<M> {
+    /// Tests the machines that `create` returns, each in the initial state.
+    pub fn in_memory(create: impl Fn() -> M + 'static) -> Self {
+        Self::new(Kind::in_memory(), Arc::new(move |_| create()))
     }
-    let Tally { succeeded, unknown, not_applied, restores, changes } = tally;
-    eprintln!("{tally:?}");
-    assert!(succeeded > unknown + not_applied, "{tally:?}");
-    assert!([unknown, not_applied, restores, changes].iter().all(|count| *count > 0), "{tally:?}");
 }
 
-#[test]
-fn one_seed_gives_one_run() {
-    let [first, second] = [(); 2].map(|()| {
-        let mut tally = Tally::default();
-        run(1, &mut tally);
-        tally
-    });
-    assert_eq!(first, second);
+impl<M: DiskMachine> Simulation<M> {
+    /// Tests the machines that `create` returns. Each must keep all its files in the given
+    /// directory, a real and temporary one, and must change them only within its methods.
+    ///
+    /// A crash keeps the files as they are, and loses what the machine has only in memory. Some
+    /// calls of [`Commands::run`](crate::Commands::run) fail with a full disk after their commands.
+    /// The simulation can't cut a method short, nor tell whether a sync has reached the disk.
+    pub fn on_disk(create: impl Fn(&Path) -> M + 'static) -> Self {
+        Self::new(Kind::on_disk(), Arc::new(create))
+    }
 }
 
-fn run(seed: u64, tally: &mut Tally) {
-    // A third of the runs each: machines in memory, machines on disk, and both kinds in one group.
-    let is_on_disk = |node: usize| [false, true, node.is_multiple_of(2)][(seed % 3) as usize];
-    let mut world = World::with_disk_machines(seed, is_on_disk);
-    let mut operator = Operator::new(&mut world);
-    let mut clients = Clients::default();
-    world.run(200 * MILLISECOND);
-    let fault_steps = 50 + world.random.below(300);
-    while world.now < FAULTS_MICROS {
-        world.run(STEP_MICROS);
-        clients.act(&mut world, true);
-        if world.random.below(fault_steps) == 0 {
-            operator.disturb(&mut world);
+impl<M: Send + 'static> Simulation<M> {
+    fn new(kind: Kind<M>, factory: Factory<M>) -> Self {
+        Self { kind, factory, view: None, version: 0 }
+    }
+
+    /// Also compares this view of the state, for state that only reads show. The `Debug` texts of
+    /// equal states must be equal, so sort the entries of a `HashMap`.
+    pub fn with_view<V: fmt::Debug>(self, view: impl Fn(&M) -> V + Send + Sync + 'static) -> Self {
+        Self { view: Some(Arc::new(move |machine| format!("{:?}", view(machine)))), ..self }
+    }
+
+    /// Gives all replicas this [`Config::version`](crate::Config::version), in place of 0.
+    pub fn with_version(self, version: u32) -> Self {
+        Self { version, ..self }
+    }
+
+    /// Runs a group for each seed, and returns the first fault of the machine. A run proposes about
+    /// 600 results of `command`, which should draw all its choices from the given generator.
+    ///
+    /// Panics if there is no seed.
+    pub fn run<C: Into<Vec<u8>>>(
+        &self,
+        seeds: Range<u64>,
+        mut command: impl FnMut(&mut SplitMix64) -> C,
+    ) -> Result<Report, Finding> {
+        assert!(!seeds.is_empty(), "a simulation needs at least one seed");
+        let mut report = Report::default();
+        for seed in seeds {
+            let run = || self.run_seed(seed, &mut |random| command(random).into(), &mut report);
+            let result = catch_unwind(AssertUnwindSafe(run));
+            let result = result.unwrap_or_else(|panic| Err(panic_text(&*panic)));
+            result.map_err(|text| Finding { seed, text })?;
         }
-        if world.random.below(50) == 0 {
+        Ok(report)
+    }
+
+    fn run_seed(
+        &self,
+        seed: u64,
+        command: &mut dyn FnMut(&mut SplitMix64) -> Vec<u8>,
+        report: &mut Report,
+    ) -> Result<(), String> {
+        // The machines are dropped before their directories.
+        let sandbox = Sandbox::new();
+        let machine = (self.factory)(&self.kind.prepare(&sandbox.directory("reference")));
+        let reference = Reference::start(machine, self.kind, self.view.clone())?;
+        let program = |node| UserProgram::new(self, node, &sandbox, reference.clone());
+        let mut world = World::start_all(seed, self.version, |_| (0..NODES).map(program).collect());
+        let mut operator = Operator::new(&mut world, self.version);
+        // The group is founded, and reaches its version.
+        world.run(SECOND);
+        let steps_per_fault = 3 + world.random.below(15);
+        while world.now < FAULTS_MICROS {
+            propose_some(&mut world, command)?;
+            world.run(STEP_MICROS);
+            if world.random.below(steps_per_fault) == 0 {
+                operator.disturb(&mut world);
+                report.faults += 1;
+            }
+            check(&world, &reference)?;
             operator.attend(&mut world);
         }
-    }
-    recover(&mut world, &mut operator, &mut clients);
-    for node in operator.members() {
-        read_all_keys(&mut world, node, &mut clients);
-    }
-    clients.check();
-
-    for operation in clients.history.values().flatten() {
-        match operation.outcome {
-            Outcome::Known(_) => tally.succeeded += 1,
-            Outcome::Unknown => tally.unknown += 1,
-            Outcome::Refused => tally.not_applied += 1,
-        }
-    }
-    tally.restores += world.restores;
-    tally.changes += operator.changes;
-}
-
-/// Ends all faults, and waits until every member is healthy and has applied the whole log.
-fn recover(world: &mut World, operator: &mut Operator, clients: &mut Clients) {
-    let deadline = world.now + RECOVERY_MICROS_MAX;
-    // A stop, or a delay on a link or a disk, may still be under way.
-    let earliest = world.now + 2 * SECOND;
-    loop {
-        heal(world);
-        world.run(50 * MILLISECOND);
-        let is_quiet = clients.act(world, false) & operator.attend(world);
-        let views: Vec<_> = operator.members().map(|node| world.status(node)).collect();
-        let leader = views.iter().flatten().find(|view| view.is_leader());
-        let is_healthy = |view: &crate::Status| {
-            leader.is_some_and(|leader| view.applied_index == leader.last_index)
-                && view.members.len() == views.len()
-                && view.members.iter().all(|member| member.problem.is_none())
-        };
-        if is_quiet
-            && world.now > earliest
-            && views.iter().all(|it| it.as_ref().is_some_and(is_healthy))
-        {
-            return;
-        }
-        assert!(world.now < deadline, "the group does not recover: {views:#?}");
+        recover(&mut world, &mut operator, |world| check(world, &reference).map(|()| true))?;
+        report.commands += reference.lock().commands() as u64;
+        report.restores += world.restores;
+        Ok(())
     }
 }
 
-fn read_all_keys(world: &mut World, node: usize, clients: &mut Clients) {
-    let invoked = world.now;
-    let (request, pending) = read(|view| (0..KEYS).map(|key| view.machine.value(key)).collect());
-    world.request(node, [request]);
-    let values: Vec<_> = wait(world, pending).expect("a healthy member reads");
-    for (key, value) in (0..KEYS).zip(values) {
-        clients.history.entry(key).or_default().push(Operation {
-            call: Call::Get,
-            invoked,
-            returned: world.now,
-            outcome: Outcome::Known(KeyReply::Value(value)),
-            connection: u64::MAX,
-        });
+impl<M> fmt::Debug for Simulation<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Simulation").finish_non_exhaustive()
     }
 }
 
-/// Runs the world until a request has its result. Every request has a deadline.
-fn wait<T>(world: &mut World, mut pending: Pending<T>) -> Result<T, crate::Error> {
-    loop {
-        world.run(STEP_MICROS);
-        if let Some(result) = poll(&mut pending) {
-            return result;
+/// Proposes a few commands at a member, in every second call. The machines report the replies.
+fn propose_some<M: Send + 'static>(
+    world: &mut World<UserProgram<M>>,
+    command: &mut dyn FnMut(&mut SplitMix64) -> Vec<u8>,
+) -> Result<(), String> {
+    if world.random.below(2) == 0 {
+        return Ok(());
+    }
+    let mut requests = Vec::new();
+    for _ in 0..=world.random.below(BURST_MAX) {
+        let bytes = command(&mut world.random);
+        if bytes.len() > COMMAND_BYTES_MAX {
+            return Err(crate::Cause::TooLarge { bytes: bytes.len() }.to_string());
         }
+        requests.push(proposal(None, bytes).0);
+    }
+    let node = world.choose_node();
+    world.request(node, requests);
+    Ok(())
+}
+
+/// Fails if a machine has differed from the reference machine, or has stopped its replica.
+fn check<M: Send + 'static>(
+    world: &World<UserProgram<M>>,
+    reference: &SharedReference<M>,
+) -> Result<(), String> {
+    reference.lock().verdict()?;
+    for (number, node) in world.nodes.iter().enumerate() {
+        if let Some(failure @ (Failure::StateMachine(_) | Failure::Aborted(_))) = &node.failure {
+            return Err(format!("at replica {number}, {failure}"));
+        }
+    }
+    Ok(())
+}
+
+/// The totals of the runs that a machine has passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The commands that were committed.
+    pub commands: u64,
+    /// The faults that began or ended.
+    pub faults: u64,
+    /// The snapshots that machines have restored.
+    pub restores: u64,
+}
+
+/// A fault that a run has found. `Debug` prints the same text as `Display`, for `unwrap`.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("seed {seed}: {text}")]
+#[non_exhaustive]
+pub struct Finding {
+    /// The seed of the run.
+    pub seed: u64,
+    /// The difference or the failure, and its likely cause.
+    pub text: String,
+}
+
+impl fmt::Debug for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }

@@ -7,8 +7,6 @@ use std::time::Duration;
 use flotilla_raft::{SplitMix64, Time};
 use flotilla_storage::{Disk as _, DiskError, DyingDisk, FrameWrite, MemoryDisk, Options};
 
-use super::files::Files;
-use super::table::{Flaw, Table};
 use crate::host::{
     AnyMachine, Event, FrameOutcome, Host, Job, LinkId, Output, Request, packet_length,
 };
@@ -31,10 +29,26 @@ pub(super) fn log_options() -> Options {
     Options { segment_bytes: 256 << 10, first_segment_bytes: None, ..crate::driver::log_options() }
 }
 
-pub(super) struct World {
+/// The state machine of one node, across its restarts, with the files that it keeps.
+pub(super) trait Program {
+    type Machine: Send + 'static;
+
+    /// Returns the machine for a start of the node.
+    fn start(&mut self) -> AnyMachine<Self::Machine>;
+    /// Ends the changes of the files. The machine may still exist, and is dropped afterwards.
+    fn crash(&mut self, is_power_failure: bool);
+    /// Deletes the files of a node that is down.
+    fn wipe(&mut self);
+    /// Tells whether changes of the files fail for lack of room.
+    fn set_disk_full(&mut self, is_full: bool);
+    /// Lets one change of the files report a full disk.
+    fn fail_next_change(&mut self);
+}
+
+pub(super) struct World<P: Program> {
     pub(super) random: SplitMix64,
     pub(super) now: u64,
-    pub(super) nodes: Vec<Node>,
+    pub(super) nodes: Vec<Node<P>>,
     /// The nodes whose packets and dials reach nobody.
     pub(super) isolated: BTreeSet<usize>,
     /// The time that a link takes for each byte.
@@ -43,19 +57,15 @@ pub(super) struct World {
     pub(super) restores: u64,
     links: BTreeMap<LinkId, Link>,
     /// The future, by time and a serial number.
-    agenda: BTreeMap<(u64, u64), (usize, Due)>,
+    agenda: BTreeMap<(u64, u64), (usize, Due<P::Machine>)>,
     serial: u64,
-    ballast_words: usize,
 }
 
-pub(super) struct Node {
+pub(super) struct Node<P: Program> {
     pub(super) config: Config,
     pub(super) disk: MemoryDisk,
-    /// The files of a machine on disk; `None` for a machine in memory.
-    pub(super) files: Option<Files>,
-    /// The bug of the machine, from its next start on.
-    pub(super) flaw: Option<(u8, Flaw)>,
-    pub(super) host: Option<Host<Table>>,
+    pub(super) program: P,
+    pub(super) host: Option<Host<P::Machine>>,
     /// The failure that has ended the last run, or prevented it.
     pub(super) failure: Option<Failure>,
     /// The disk finishes nothing before this time.
@@ -76,24 +86,24 @@ struct Link {
     arrivals: [u64; 2],
 }
 
-enum Due {
-    Event(Event<Table>),
+enum Due<M> {
+    Event(Event<M>),
     Write(FrameWrite),
-    Run(Job<Table>),
+    Run(Job<M>),
 }
 
-impl World {
-    /// Starts all nodes. The founders' group is still to be founded.
-    pub(super) fn new(seed: u64) -> Self {
-        Self::with_disk_machines(seed, |_| false)
-    }
-
-    /// Like [`World::new`], with a machine on disk at the chosen nodes.
-    pub(super) fn with_disk_machines(seed: u64, is_on_disk: impl Fn(usize) -> bool) -> Self {
+impl<P: Program> World<P> {
+    /// Starts all nodes, with this version and with the [`NODES`] results of `programs`. The
+    /// founders' group is still to be founded.
+    pub(super) fn start_all(
+        seed: u64,
+        version: u32,
+        programs: impl FnOnce(&mut SplitMix64) -> Vec<P>,
+    ) -> Self {
         let mut random = SplitMix64::new(seed);
         let snapshot_after_bytes = 8192 << random.below(6);
         let deferred_replication = Duration::from_millis(5 * random.below(2));
-        let node = |node: usize| {
+        let node = |(node, program): (usize, P)| {
             let founders = (0..FOUNDERS).filter(|_| node < FOUNDERS).map(address);
             let config = Config {
                 election_timeout: Duration::from_millis(300),
@@ -101,13 +111,13 @@ impl World {
                 snapshot_after_bytes,
                 deferred_replication,
                 digest_interval: Duration::from_secs(1),
+                version,
                 ..Config::new("", address(node), founders)
             };
             Node {
                 config,
                 disk: MemoryDisk::new(),
-                files: is_on_disk(node).then(Files::default),
-                flaw: None,
+                program,
                 busy_until: 0,
                 host: None,
                 failure: None,
@@ -120,14 +130,13 @@ impl World {
         };
         let mut world = Self {
             now: 0,
-            nodes: (0..NODES).map(node).collect(),
+            nodes: programs(&mut random).into_iter().enumerate().map(node).collect(),
             isolated: BTreeSet::new(),
             byte_micros: 0,
             restores: 0,
             links: BTreeMap::new(),
             agenda: BTreeMap::new(),
             serial: 0,
-            ballast_words: if random.below(4) == 0 { 40_000 } else { 0 },
             random,
         };
         (0..NODES).for_each(|node| world.start(node));
@@ -136,16 +145,11 @@ impl World {
 
     /// Starts a node that is down, or records why it can't start.
     pub(super) fn start(&mut self, node: usize) {
-        let Node { config, disk, files, flaw, host, failure, started_at, .. } =
-            &mut self.nodes[node];
+        let Node { config, disk, program, host, failure, started_at, .. } = &mut self.nodes[node];
         if host.is_some() {
             return;
         }
-        let mut table = Table::new(self.ballast_words);
-        table.files.clone_from(files);
-        table.flaw = *flaw;
-        let machine =
-            if files.is_some() { AnyMachine::on_disk(table) } else { AnyMachine::in_memory(table) };
+        let machine = program.start();
         let recovered = Host::recover(config, log_options(), disk, machine, self.random.draw());
         *failure = recovered.as_ref().err().cloned();
         *host = recovered.ok();
@@ -156,10 +160,12 @@ impl World {
     /// Kills a node amid its disk operations. A power failure also loses unsynced data, and closes
     /// no link.
     pub(super) fn crash(&mut self, node: usize, is_power_failure: bool) {
-        let Node { host, disk, files, wakes_at, .. } = &mut self.nodes[node];
-        *host = None;
+        let Node { host, disk, program, wakes_at, .. } = &mut self.nodes[node];
         *wakes_at = u64::MAX;
         let mut has_begun_job = false;
+        // The machine is in one of these, or in the host, and must outlast the program's crash.
+        let mut unfinished = Vec::new();
+        let mut unreported = Vec::new();
         for (_, (_, due)) in self.agenda.extract_if(.., |_, (at, _)| *at == node) {
             match due {
                 Due::Write(frame) if frame.create.is_none() => {
@@ -167,7 +173,9 @@ impl World {
                 }
                 Due::Run(job @ Job::Machine(..)) => {
                     if self.random.below(2) == 0 {
-                        job.run(disk, &IS_STOPPING);
+                        unreported.push(job.run(disk, &IS_STOPPING));
+                    } else {
+                        unfinished.push(job);
                     }
                 }
                 Due::Run(job) if !has_begun_job => {
@@ -177,11 +185,10 @@ impl World {
                 _ => {}
             }
         }
+        program.crash(is_power_failure);
+        *host = None;
         if is_power_failure {
             disk.crash(self.random.draw());
-            if let Some(files) = files {
-                files.lock().lose_unsynced();
-            }
         }
         for link in self.links_of(node) {
             if is_power_failure {
@@ -196,7 +203,7 @@ impl World {
     pub(super) fn wipe(&mut self, node: usize) {
         self.crash(node, false);
         self.nodes[node].disk = MemoryDisk::new();
-        self.nodes[node].files.iter_mut().for_each(|files| *files = Files::default());
+        self.nodes[node].program.wipe();
         self.nodes[node].failure = None;
     }
 
@@ -225,13 +232,28 @@ impl World {
     pub(super) fn request(
         &mut self,
         node: usize,
-        requests: impl IntoIterator<Item = Request<Table>>,
+        requests: impl IntoIterator<Item = Request<P::Machine>>,
     ) {
         self.turn(node, |host| requests.into_iter().for_each(|request| host.on_request(request)));
     }
 
     pub(super) fn status(&self, node: usize) -> Option<Status> {
         self.nodes[node].host.as_ref().map(Host::status)
+    }
+
+    /// Chooses a node for a client, mostly one that takes itself for a member.
+    pub(super) fn choose_node(&mut self) -> usize {
+        let first = self.random.below(NODES as u64) as usize;
+        if self.is_member(first) {
+            return first;
+        }
+        let mut others = (1..NODES).map(|step| (first + step) % NODES);
+        let member = others.find(|&node| self.is_member(node));
+        member.filter(|_| self.random.below(20) > 0).unwrap_or(first)
+    }
+
+    pub(super) fn is_member(&self, node: usize) -> bool {
+        self.status(node).is_some_and(|status| status.is_member)
     }
 
     /// Runs all that happens in the next `micros`.
@@ -254,15 +276,13 @@ impl World {
         }
     }
 
-    fn finish(&mut self, node: usize, due: Due) -> Event<Table> {
-        let Node { disk, files, fails_write, .. } = &mut self.nodes[node];
+    fn finish(&mut self, node: usize, due: Due<P::Machine>) -> Event<P::Machine> {
+        let Node { disk, program, fails_write, .. } = &mut self.nodes[node];
         match due {
             Due::Event(event) => event,
             Due::Run(job) => {
                 self.restores += u64::from(job.is_restore());
-                if let Some(files) = files {
-                    files.lock().is_full = disk.is_limited();
-                }
+                program.set_disk_full(disk.is_limited());
                 Event::Done(job.run(disk, &IS_STOPPING))
             }
             Due::Write(frame) if std::mem::take(fails_write) => {
@@ -278,7 +298,7 @@ impl World {
         }
     }
 
-    fn turn(&mut self, node: usize, act: impl FnOnce(&mut Host<Table>)) {
+    fn turn(&mut self, node: usize, act: impl FnOnce(&mut Host<P::Machine>)) {
         let Node { host: Some(host), started_at, wakes_at, .. } = &mut self.nodes[node] else {
             return;
         };
@@ -296,7 +316,7 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, node: usize, output: Output<Table>) {
+    fn carry_out(&mut self, node: usize, output: Output<P::Machine>) {
         let disk_ready_at = self.now.max(self.nodes[node].stalled_until);
         match output {
             Output::Dial(address) => self.dial(node, address),
@@ -370,7 +390,7 @@ impl World {
         100 + self.random.below(longest)
     }
 
-    fn schedule(&mut self, at: u64, node: usize, due: Due) {
+    fn schedule(&mut self, at: u64, node: usize, due: Due<P::Machine>) {
         self.serial += 1;
         if self.nodes[node].host.is_some() {
             self.agenda.insert((at, self.serial), (node, due));

@@ -5,6 +5,7 @@ mod events;
 mod mixed_releases;
 mod processes;
 mod released;
+mod simulation;
 mod slow;
 mod sqlite;
 #[cfg(feature = "tls")]

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use flotilla_raft_host::simulation::{Simulation, SplitMix64};
 use flotilla_raft_host::{Config, DiskMachine as _, Replica};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -292,4 +293,18 @@ async fn statements_that_could_differ_between_nodes_get_an_error() {
         assert!(reply.starts_with("ERROR"), "{sql}: {reply}");
     }
     assert_eq!(execute(replica.clone(), "SELECT * FROM t").await, "OK []");
+}
+
+#[test]
+fn database_passes_the_simulation() {
+    let create =
+        |directory: &Path| example::Database::new(directory.join("db")).expect("a database");
+    let command = |random: &mut SplitMix64| match random.below(8) {
+        0 => "CREATE TABLE t(key INTEGER PRIMARY KEY, n)".to_owned(),
+        1 => format!("DELETE FROM t WHERE key = {} RETURNING n", random.below(9)),
+        2 | 3 => format!("INSERT OR ROLLBACK INTO t VALUES ({}, 0)", random.below(9)),
+        _ => "UPDATE t SET n = n + 1 RETURNING n".to_owned(),
+    };
+    let report = Simulation::on_disk(create).run(0..1, command).expect("the example is sound");
+    assert!(report.restores > 0, "{report:?}");
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use flotilla_linearizability::{Call, KeyReply, Operation, Outcome, Verdict, check};
-use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
+use tokio::sync::oneshot;
 
+use super::World;
+use super::requests::{Pending, poll, proposal};
 use super::table::Table;
-use super::world::{MILLISECOND, NODES, World};
+use super::world::MILLISECOND;
 use crate::host::{Freshness, Request, View};
 use crate::{Cause, Error, Ticket};
 
@@ -14,26 +16,6 @@ pub(super) const KEYS: u8 = 8;
 const CLIENTS: usize = 8;
 /// A client tries a ticket at this many nodes.
 const TRIES_MAX: u32 = 4;
-
-/// The result of a request that is under way.
-pub(super) type Pending<T> = Receiver<Result<T, Error>>;
-
-/// Returns a request's result, once there is one. A node that dies leaves the outcome unknown.
-pub(super) fn poll<T>(pending: &mut Pending<T>) -> Option<Result<T, Error>> {
-    match pending.try_recv() {
-        Ok(result) => Some(result),
-        Err(TryRecvError::Empty) => None,
-        Err(TryRecvError::Closed) => Some(Err(Error::Unknown(Cause::Stopped))),
-    }
-}
-
-pub(super) fn proposal(
-    ticket: Option<Ticket>,
-    command: Vec<u8>,
-) -> (Request<Table>, Pending<Vec<u8>>) {
-    let (reply, pending) = oneshot::channel();
-    (Request::Propose { ticket, command, reply }, pending)
-}
 
 pub(super) fn read<T: Send + 'static>(
     query: impl FnOnce(View<'_, Table>) -> T + Send + 'static,
@@ -80,7 +62,7 @@ struct Open {
 impl Clients {
     /// Collects results, and begins new operations if `are_active`. Returns whether all rest.
     pub(super) fn act(&mut self, world: &mut World, are_active: bool) -> bool {
-        let node = choose_node(world);
+        let node = world.choose_node();
         let are_active = are_active && world.nodes[node].host.is_some();
         let mut requests = Vec::new();
         for (number, client) in self.clients.iter_mut().enumerate() {
@@ -112,17 +94,6 @@ impl Clients {
             assert_eq!(check(operations), Verdict::Linearizable, "key {key}");
         }
     }
-}
-
-/// Chooses a node, mostly one that takes itself for a member.
-fn choose_node(world: &mut World) -> usize {
-    let first = world.random.below(NODES as u64) as usize;
-    if world.status(first).is_some_and(|status| status.is_member) {
-        return first;
-    }
-    let mut others = (1..NODES).map(|step| (first + step) % NODES);
-    let member = others.find(|&node| world.status(node).is_some_and(|it| it.is_member));
-    member.filter(|_| world.random.below(20) > 0).unwrap_or(first)
 }
 
 impl Client {

@@ -3,12 +3,13 @@
 use flotilla_linearizability::{Call, number_of};
 use flotilla_storage::{Disk as _, MemoryDisk};
 
-use super::clients::{proposal, read};
+use super::clients::read;
 use super::files::Files;
+use super::requests::proposal;
 use super::stories::{found, increment, make, problem, propose, stop, voters};
 use super::table::{Flaw, Table};
-use super::wait;
-use super::world::{FOUNDERS, SECOND, World, address};
+use super::world::{FOUNDERS, SECOND, address};
+use super::{World, wait};
 use crate::host::Change;
 use crate::{Cause, Error, Failure, Problem, Ticket};
 
@@ -43,7 +44,7 @@ fn fill_past_a_checkpoint(world: &mut World) -> i64 {
 }
 
 fn files(world: &World, node: usize) -> Files {
-    world.nodes[node].files.clone().expect("a machine on disk")
+    world.nodes[node].program.files.clone().expect("a machine on disk")
 }
 
 fn snapshots_taken(world: &World) -> u64 {
@@ -178,7 +179,7 @@ fn machine_without_its_files_gets_the_state_from_a_peer_or_fails_alone() {
     let mut world = on_disk();
     let count = fill_past_a_checkpoint(&mut world);
     world.crash(1, false);
-    world.nodes[1].files = Some(Files::default());
+    world.nodes[1].program.files = Some(Files::default());
     world.start(1);
     assert_eq!(problem(&world, 1, 1), Some(Problem::Repairing));
     world.run(SECOND);
@@ -187,7 +188,7 @@ fn machine_without_its_files_gets_the_state_from_a_peer_or_fails_alone() {
     make(&mut world, 0, voters(&[0])).expect("all nodes run");
     fill_past_a_checkpoint(&mut world);
     world.crash(0, false);
-    world.nodes[0].files = Some(Files::default());
+    world.nodes[0].program.files = Some(Files::default());
     world.start(0);
     assert!(failure(&world, 0).contains("own files lack the entries"), "{}", failure(&world, 0));
 }
@@ -214,7 +215,7 @@ fn group_moves_its_state_to_disk_one_replica_at_a_time() {
     assert_eq!(propose(&mut world, 0, Some(ticket), 0), Ok(2));
     let count = fill_past_a_checkpoint(&mut world);
     for node in 0..FOUNDERS {
-        world.nodes[node].files = Some(Files::default());
+        world.nodes[node].program.files = Some(Files::default());
         restart(&mut world, node);
         assert_eq!(propose(&mut world, node, Some(ticket), 0), Ok(2));
         assert_eq!(increment(&mut world, node), Ok(count + 1 + node as i64));
@@ -268,7 +269,7 @@ fn version_rises_once_all_members_have_it_and_keeps_older_programs_out() {
 fn replica_that_cannot_apply_a_command_stops_there_until_it_is_corrected() {
     for mut world in [found(World::new(5)), World::with_disk_machines(5, |_| true)] {
         world.crash(2, false);
-        world.nodes[2].flaw = Some((2, Flaw::Fails));
+        world.nodes[2].program.flaw = Some((2, Flaw::Fails));
         world.start(2);
         world.run(SECOND);
         propose_flawed(&mut world);
@@ -282,7 +283,7 @@ fn replica_that_cannot_apply_a_command_stops_there_until_it_is_corrected() {
             world.start(2);
         }
         world.crash(2, false);
-        world.nodes[2].flaw = None;
+        world.nodes[2].program.flaw = None;
         world.start(2);
         let (request, pending) = read(|view| number_of(&view.machine.value(2)));
         world.request(2, [request]);
@@ -293,7 +294,7 @@ fn replica_that_cannot_apply_a_command_stops_there_until_it_is_corrected() {
 #[test]
 fn replica_with_another_digest_than_the_majority_stops() {
     let mut world = found(World::new(5));
-    world.nodes[0].flaw = Some((2, Flaw::Diverges));
+    world.nodes[0].program.flaw = Some((2, Flaw::Diverges));
     restart(&mut world, 0);
     stop(&mut world, 2);
     propose_flawed(&mut world);
@@ -313,7 +314,7 @@ fn replica_with_another_digest_than_the_majority_stops() {
 #[test]
 fn programs_of_different_versions_compare_no_digests() {
     let mut world = found(World::new(5));
-    world.nodes[2].flaw = Some((2, Flaw::Diverges));
+    world.nodes[2].program.flaw = Some((2, Flaw::Diverges));
     upgrade(&mut world, 2, 1);
     propose_flawed(&mut world);
     world.run(3 * SECOND);

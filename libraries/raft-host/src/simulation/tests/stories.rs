@@ -5,11 +5,11 @@ mod members;
 use flotilla_linearizability::{Call, KeyReply, number_of};
 use flotilla_storage::{Disk as _, Log};
 
-use super::clients::{Pending, proposal, read};
-use super::faults::change;
+use super::clients::read;
+use super::requests::{Pending, change, proposal};
 use super::table::Table;
-use super::wait;
-use super::world::{FOUNDERS, MILLISECOND, SECOND, World, address, log_options};
+use super::world::{FOUNDERS, MILLISECOND, SECOND, address, log_options};
+use super::{World, wait};
 use crate::host::{self, Change, Request};
 use crate::{COMMAND_BYTES_MAX, Cause, Error, Failure, Problem, Ticket};
 

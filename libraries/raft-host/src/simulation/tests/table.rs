@@ -7,7 +7,10 @@ use flotilla_linearizability::{Call, KeyReply, KeyState};
 use flotilla_raft::SplitMix64;
 use flotilla_raft::codec::{Reader, put_bytes};
 
+use super::World;
 use super::files::Files;
+use super::world::{NODES, Program};
+use crate::host::AnyMachine;
 use crate::{Command, Position, Snapshot, StateMachine};
 
 /// Counters and lists of unique tokens, so that a lost or repeated command shows in later replies.
@@ -118,5 +121,62 @@ impl StateMachine for Table {
             self.values.insert(key, reader.bytes("value").map_err(io::Error::other)?.to_vec());
         }
         Ok(())
+    }
+}
+
+/// The table of one node.
+pub(super) struct TableProgram {
+    /// The files of a machine on disk; `None` for a machine in memory.
+    pub(super) files: Option<Files>,
+    /// The bug of the machine, from its next start on.
+    pub(super) flaw: Option<(u8, Flaw)>,
+    ballast_words: usize,
+}
+
+impl Program for TableProgram {
+    type Machine = Table;
+
+    fn start(&mut self) -> AnyMachine<Table> {
+        let mut table = Table::new(self.ballast_words);
+        table.files.clone_from(&self.files);
+        table.flaw = self.flaw;
+        if self.files.is_some() { AnyMachine::on_disk(table) } else { AnyMachine::in_memory(table) }
+    }
+
+    fn crash(&mut self, is_power_failure: bool) {
+        if is_power_failure && let Some(files) = &self.files {
+            files.lock().lose_unsynced();
+        }
+    }
+
+    fn wipe(&mut self) {
+        self.files.iter_mut().for_each(|files| *files = Files::default());
+    }
+
+    fn set_disk_full(&mut self, is_full: bool) {
+        self.files.iter().for_each(|files| files.lock().is_full = is_full);
+    }
+
+    fn fail_next_change(&mut self) {
+        self.files.iter().for_each(|files| files.lock().fails_late = true);
+    }
+}
+
+impl World {
+    /// Starts all nodes, with tables in memory. The founders' group is still to be founded.
+    pub(super) fn new(seed: u64) -> Self {
+        Self::with_disk_machines(seed, |_| false)
+    }
+
+    /// Like [`World::new`], with a machine on disk at the chosen nodes.
+    pub(super) fn with_disk_machines(seed: u64, is_on_disk: impl Fn(usize) -> bool) -> Self {
+        Self::start_all(seed, 0, |random| {
+            let ballast_words = if random.below(4) == 0 { 40_000 } else { 0 };
+            let program = |node| {
+                let files = is_on_disk(node).then(Files::default);
+                TableProgram { files, flaw: None, ballast_words }
+            };
+            (0..NODES).map(program).collect()
+        })
     }
 }
