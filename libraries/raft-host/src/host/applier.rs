@@ -22,6 +22,9 @@ use super::state::{State, Task};
 /// replies only at its end, and queries wait for it.
 const TASK_ENTRIES_MAX: usize = 64;
 const TASK_BYTES_MAX: usize = 256 << 10;
+/// While no caller waits, tasks begin at most this often. Waking the machine's thread costs more
+/// than a hundred simple commands, and a machine on disk commits a transaction for each task.
+const PERIOD_MICROS: u64 = 10_000;
 /// The pause after the machine has found its disk full.
 const RETRY_MICROS: u64 = 1_000_000;
 
@@ -42,6 +45,8 @@ pub(super) struct Applier<M> {
     next_snapshot: Option<Box<SnapshotFile>>,
     /// The committed entries that wait for a task, without gaps.
     backlog: VecDeque<Entry>,
+    /// Until this time, entries for which no caller waits collect in the backlog.
+    collects_until: Time,
     /// The time of the next attempt, from a task that has found the disk full until one succeeds.
     retry_at: Option<Time>,
 }
@@ -59,6 +64,7 @@ impl<M> Applier<M> {
             passed,
             next_snapshot: None,
             backlog: VecDeque::new(),
+            collects_until: Time(0),
             retry_at: None,
         }
     }
@@ -84,7 +90,15 @@ impl<M> Applier<M> {
     }
 
     /// Takes the entries for the next task, perhaps none. The log is durable up to `durable`.
-    pub(super) fn take_entries(&mut self, durable: Index, now: Time) -> Vec<Entry> {
+    pub(super) fn take_entries(
+        &mut self,
+        durable: Index,
+        is_urgent: bool,
+        now: Time,
+    ) -> Vec<Entry> {
+        if !is_urgent && now < self.collects_until {
+            return Vec::new();
+        }
         let limit = self.limit(durable, now);
         let mut count = 0;
         let mut bytes = 0;
@@ -98,6 +112,9 @@ impl<M> Applier<M> {
             if is_control {
                 break;
             }
+        }
+        if count > 0 && count == self.backlog.len() {
+            self.collects_until = now + PERIOD_MICROS;
         }
         self.backlog.drain(..count).collect()
     }
@@ -176,6 +193,12 @@ impl<M> Applier<M> {
     #[cfg(test)]
     pub(super) fn machine(&self) -> Option<&M> {
         self.state.as_ref().filter(|_| self.has_state).map(|state| state.machine())
+    }
+
+    /// The time at which collected entries are due.
+    pub(super) fn deadline(&self, now: Time) -> Time {
+        let collects = !self.backlog.is_empty() && now < self.collects_until;
+        if collects { self.collects_until } else { Time::NEVER }
     }
 
     /// Whether no task runs.

@@ -30,7 +30,9 @@ impl<M: Send + 'static> Host<M> {
             Task::Capture(capture)
         } else {
             let queries = self.reads.take_ready(self.applier.applied());
-            let entries = self.applier.take_entries(durable, self.now);
+            let has_callers = !self.proposals.is_empty() || !self.reads.is_empty();
+            let is_urgent = has_callers || self.raft.has_backlog();
+            let entries = self.applier.take_entries(durable, is_urgent, self.now);
             if queries.is_empty() && entries.is_empty() {
                 return;
             }

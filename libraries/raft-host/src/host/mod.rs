@@ -313,7 +313,8 @@ impl<M: Send + 'static> Host<M> {
             // Only the result of a write is awaited, and that event starts a turn by itself.
             return self.now + SECOND_MICROS;
         }
-        self.timers.tick.min(self.raft.deadline()).min(self.journal.deadline())
+        let work = self.journal.deadline().min(self.applier.deadline(self.now));
+        self.timers.tick.min(self.raft.deadline()).min(work)
     }
 
     /// Whether the machine has got the directory's snapshot, or can't get it for now.
