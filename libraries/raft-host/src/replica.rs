@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use tokio::sync::{oneshot, watch};
 
 use crate::driver::{self, Handle};
-use crate::host::{AnyMachine, Change, Freshness, Request, View};
+use crate::host::{AnyMachine, BUNDLE_BYTES_MAX, Change, Freshness, Request, View};
 use crate::{Cause, Config, DiskMachine, Error, Failure, Leader, StateMachine, Status, Ticket};
 
 /// One running member of a group. Clones are cheap, and refer to the same replica.
@@ -57,7 +57,11 @@ impl<M: Send + 'static> Replica<M> {
     /// the group applies it at most once. Concurrent proposals take effect in any order.
     pub async fn propose(&self, command: impl Into<Vec<u8>>) -> Result<Vec<u8>, Error> {
         let command = command.into();
-        self.submit(|reply| Request::Propose { ticket: None, command, reply }).await
+        if command.len() <= BUNDLE_BYTES_MAX {
+            return self.handle.propose_short(command).await;
+        }
+        // The box keeps this path out of the size of each caller's future.
+        Box::pin(self.submit(|reply| Request::Propose { ticket: None, command, reply })).await
     }
 
     /// Returns a new ticket for [`Replica::propose_once`]. This costs as much as a read.

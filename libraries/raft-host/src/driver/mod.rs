@@ -14,7 +14,9 @@ mod tcp;
 mod watchers;
 mod workers;
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use directory::Directory;
@@ -28,7 +30,7 @@ use watchers::{Watchers, Watches};
 use workers::Workers;
 
 use crate::error::panic_text;
-use crate::host::{AnyMachine, Event, Host, LinkId, Output, Request};
+use crate::host::{AnyMachine, Event, Host, Intake, LinkId, Output, Request};
 use crate::transport::Stream;
 use crate::{Cause, Config, Error, Failure};
 
@@ -59,6 +61,7 @@ type Inbox<M> = mpsc::Sender<Notice<M>>;
 /// The callers' side of a driver.
 pub(crate) struct Handle<M> {
     requests: mpsc::Sender<Request<M>>,
+    intake: Arc<Intake>,
     /// The result of the run; `None` while the replica runs.
     outcome: watch::Receiver<Option<Result<(), Failure>>>,
     pub(crate) watches: Watches,
@@ -69,6 +72,24 @@ impl<M> Handle<M> {
     /// the request.
     pub(crate) async fn send(&self, request: Request<M>) -> Result<(), Error> {
         self.requests.send(request).await.map_err(|_| Error::NotApplied(Cause::Stopped))
+    }
+
+    /// Proposes a command of at most `BUNDLE_BYTES_MAX` together with those of other callers, and
+    /// returns its reply.
+    pub(crate) async fn propose_short(&self, command: Vec<u8>) -> Result<Vec<u8>, Error> {
+        let place = if let Some(place) = self.intake.join(&command) {
+            place
+        } else {
+            // The room comes first: a caller that gave up waiting for it would drop a whole bundle.
+            // The box keeps this rare wait out of the size of each caller's future.
+            let room = Box::pin(self.requests.reserve()).await;
+            let room = room.map_err(|_| Error::NotApplied(Cause::Stopped))?;
+            let (bundle, place) = self.intake.open(&command);
+            room.send(Request::ProposeAll(bundle));
+            place
+        };
+        drop(command);
+        poll_fn(|context| place.poll(context)).await
     }
 
     pub(crate) async fn stopped(&self) -> Result<(), Failure> {
@@ -82,6 +103,7 @@ impl<M> Clone for Handle<M> {
     fn clone(&self) -> Self {
         Self {
             requests: self.requests.clone(),
+            intake: Arc::clone(&self.intake),
             outcome: self.outcome.clone(),
             watches: self.watches.clone(),
         }
@@ -128,7 +150,7 @@ pub(crate) async fn start<M: Send + 'static>(
         }
         report.send_replace(Some(result));
     });
-    let handle = Handle { requests, outcome, watches };
+    let handle = Handle { requests, intake: Arc::default(), outcome, watches };
     if has_started.await.is_err() {
         handle.stopped().await?;
     }

@@ -9,7 +9,7 @@
 //! of it. `sessions.rs` uses the header to apply only the first copy. The format is stored in logs.
 
 use flotilla_raft::Index;
-use flotilla_raft::codec::Reader;
+use flotilla_raft::codec::{Reader, put_number};
 
 pub(super) const HEADER_BYTES: usize = 32;
 /// The longest batch has the longest command, whose length takes four bytes.
@@ -50,6 +50,13 @@ impl Header {
         let id = BatchId { session: field(0), number: field(1) };
         Some((Self { id, floor: field(2), since: Index(field(3)) }, commands))
     }
+}
+
+/// Appends a command or a reply. Inlined, since every replica calls this for every command.
+#[inline]
+pub(super) fn put_item(out: &mut Vec<u8>, item: &[u8]) {
+    put_number(out, item.len() as u64);
+    out.extend_from_slice(item);
 }
 
 /// Iterates over commands or replies, each a length and that many bytes. Ends at malformed bytes,

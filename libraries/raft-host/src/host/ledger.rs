@@ -14,10 +14,10 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use flotilla_raft::codec::{DecodeError, Reader, put_bytes};
+use flotilla_raft::codec::{DecodeError, Reader};
 use flotilla_raft::{Entry, EntryKind, Index, Payload, Term};
 
-use super::batch::{BatchId, Header, items};
+use super::batch::{BatchId, Header, items, put_item};
 use super::control::{Control, Versions};
 use super::records::Recorder;
 use super::sessions::{Eviction, Sessions};
@@ -135,7 +135,7 @@ impl Application<'_> {
             for (offset, bytes) in (0..).zip(items(commands)) {
                 check_running(self.is_stopping)?;
                 let position = Position { index: index.0, offset };
-                put_bytes(&mut replies, &apply(Command { bytes, position, version })?);
+                put_item(&mut replies, &apply(Command { bytes, position, version })?);
             }
             // The table of sessions keeps the replies, and counts only their length.
             replies.shrink_to_fit();
@@ -150,6 +150,7 @@ impl Application<'_> {
 }
 
 /// Fails once the replica stops, so that long work ends early.
+#[inline]
 pub(super) fn check_running(is_stopping: &AtomicBool) -> io::Result<()> {
     if is_stopping.load(Ordering::Relaxed) {
         return Err(io::Error::other("the replica is stopping"));

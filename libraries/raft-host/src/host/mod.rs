@@ -34,6 +34,7 @@ mod compaction;
 mod control;
 mod digests;
 mod identity;
+mod intake;
 mod jobs;
 mod journal;
 mod leading;
@@ -63,6 +64,7 @@ use digests::Digests;
 use flotilla_raft::{Effect, Index, Input, Note, Raft, ReplicaId, RequestId, SplitMix64, Time};
 use flotilla_storage::{Chore, FrameWrite};
 use identity::Identity;
+pub(crate) use intake::{BUNDLE_BYTES_MAX, Bundle, Intake};
 pub(crate) use jobs::{Done, Job};
 pub(crate) use journal::FrameOutcome;
 use journal::{GROUP, Journal};
@@ -96,6 +98,8 @@ pub(crate) enum Request<M> {
         command: Vec<u8>,
         reply: Reply<Vec<u8>>,
     },
+    /// Several short proposals without a ticket.
+    ProposeAll(Bundle),
     Read {
         freshness: Freshness,
         query: Query<M>,
@@ -227,6 +231,15 @@ impl<M: Send + 'static> Host<M> {
                 match self.check_proposal(ticket, &command) {
                     Ok(()) => self.proposals.add(ticket, &command, reply, self.now),
                     Err(cause) => _ = reply.send(Err(Error::NotApplied(cause))),
+                }
+            }
+            Request::ProposeAll(mut bundle) => {
+                let commands = bundle.close();
+                self.counters.proposals += bundle.count() as u64;
+                // A whole bundle is shorter than the longest command.
+                match self.check_proposal(None, &commands) {
+                    Ok(()) => self.proposals.add_all(bundle, &commands, self.now),
+                    Err(cause) => bundle.answer(Err(Error::NotApplied(cause))),
                 }
             }
             Request::Read { freshness: Freshness::Linearizable, query } if self.is_removed() => {

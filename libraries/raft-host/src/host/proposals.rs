@@ -15,11 +15,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flotilla_raft::codec::put_bytes;
 use flotilla_raft::{Index, Payload, Time};
 
-use super::Reply;
-use super::batch::{BatchId, HEADER_BYTES, Header, items};
+use super::batch::{BatchId, HEADER_BYTES, Header, items, put_item};
+use super::{Bundle, Reply};
 use crate::{Cause, Error, Ticket};
 
 /// A batch of several commands is at most about this long, which is the size of one append.
@@ -54,13 +53,19 @@ pub(super) struct Proposals {
 
 struct Batch {
     content: Content,
-    /// One for each command, in the same order.
-    callers: Vec<Reply<Vec<u8>>>,
+    /// In the order of their commands.
+    callers: Vec<Callers>,
     deadline: Time,
     waiting_bytes: usize,
     attempt: Attempt,
     /// Whether an attempt before the last one may have reached a log.
     is_in_doubt: bool,
+}
+
+/// Those who wait for the replies to some adjacent commands of a batch.
+enum Callers {
+    One(Reply<Vec<u8>>),
+    Many(Bundle),
 }
 
 enum Content {
@@ -102,22 +107,31 @@ impl Proposals {
         caller: Reply<Vec<u8>>,
         now: Time,
     ) {
-        let bytes = command.len() + COMMAND_OVERHEAD_BYTES;
+        self.add_for(Callers::One(caller), ticket, command, now);
+    }
+
+    /// Like [`Proposals::add`], for the commands of a closed bundle.
+    pub(super) fn add_all(&mut self, bundle: Bundle, commands: &[u8], now: Time) {
+        self.add_for(Callers::Many(bundle), None, commands, now);
+    }
+
+    /// `commands` has the command of one caller, or the encoded commands of many.
+    fn add_for(&mut self, callers: Callers, ticket: Option<Ticket>, commands: &[u8], now: Time) {
+        let bytes = callers.waiting_bytes(commands);
         if self.waiting_bytes + bytes > WAITING_BYTES_MAX {
-            let _ = caller.send(Err(Error::NotApplied(Cause::Overloaded)));
-            return;
+            return callers.fail(Error::NotApplied(Cause::Overloaded));
         }
         self.waiting_bytes += bytes;
         let deadline = now + self.timeout_micros;
         if let Some(Ticket { session, number, since, .. }) = ticket {
             let mut batch = Batch::new(deadline, Some(Index(since)));
-            batch.push(command, caller);
+            batch.push(commands, callers);
             return self.insert(BatchId { session, number }, batch);
         }
-        if self.forming.as_ref().is_some_and(|batch| !batch.has_room_for(command)) {
+        if self.forming.as_ref().is_some_and(|batch| !batch.has_room_for(commands)) {
             self.seal();
         }
-        self.forming.get_or_insert_with(|| Batch::new(deadline, None)).push(command, caller);
+        self.forming.get_or_insert_with(|| Batch::new(deadline, None)).push(commands, callers);
     }
 
     /// Makes sure that a batch is under way, even one without commands. A damaged snapshot needs
@@ -176,9 +190,8 @@ impl Proposals {
         for (_, batch) in self.sealed.extract_if((id, 0)..=(id, u64::MAX), |_, _| true) {
             self.waiting_bytes -= batch.waiting_bytes;
             let mut replies = items(replies.unwrap_or_default());
-            for caller in batch.callers {
-                let reply = replies.next().map(<[u8]>::to_vec);
-                let _ = caller.send(reply.ok_or(Error::Unknown(Cause::TicketExpired)));
+            for callers in batch.callers {
+                callers.answer(&mut replies);
             }
         }
     }
@@ -257,13 +270,16 @@ impl Batch {
         }
     }
 
-    fn push(&mut self, command: &[u8], caller: Reply<Vec<u8>>) {
+    fn push(&mut self, commands: &[u8], callers: Callers) {
         let Content::Unsent { bytes, .. } = &mut self.content else {
             unreachable!("only a batch that was never sent takes commands")
         };
-        put_bytes(bytes, command);
-        self.callers.push(caller);
-        self.waiting_bytes += command.len() + COMMAND_OVERHEAD_BYTES;
+        match callers {
+            Callers::One(_) => put_item(bytes, commands),
+            Callers::Many(_) => bytes.extend_from_slice(commands),
+        }
+        self.waiting_bytes += callers.waiting_bytes(commands);
+        self.callers.push(callers);
     }
 
     fn has_room_for(&self, command: &[u8]) -> bool {
@@ -278,7 +294,7 @@ impl Batch {
             Content::Unsent { bytes, since } => {
                 let header = Header { since: since.unwrap_or(header.since), ..header };
                 bytes[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
-                // The log keeps the payload in memory until the next snapshot.
+                // The core keeps the payload in memory, and counts only its length.
                 bytes.shrink_to_fit();
                 Payload::new(std::mem::take(bytes))
             }
@@ -294,8 +310,42 @@ impl Batch {
 
     fn fail(self, cause: &Cause) {
         let error = Error::new(self.may_take_effect(), cause.clone());
-        for caller in self.callers {
-            let _ = caller.send(Err(error.clone()));
+        for callers in self.callers {
+            callers.fail(error.clone());
+        }
+    }
+}
+
+impl Callers {
+    fn count(&self) -> usize {
+        match self {
+            Self::One(_) => 1,
+            Self::Many(bundle) => bundle.count(),
+        }
+    }
+
+    /// The memory that these callers' commands take while they wait.
+    fn waiting_bytes(&self, commands: &[u8]) -> usize {
+        commands.len() + self.count() * COMMAND_OVERHEAD_BYTES
+    }
+
+    /// Passes on the next replies of a batch. There are none if the group has forgotten them.
+    fn answer<'a>(self, replies: &mut impl Iterator<Item = &'a [u8]>) {
+        let mut own = Vec::with_capacity(self.count());
+        own.extend(replies.take(self.count()).map(<[u8]>::to_vec));
+        if own.len() < self.count() {
+            return self.fail(Error::Unknown(Cause::TicketExpired));
+        }
+        match self {
+            Self::One(caller) => _ = caller.send(Ok(own.remove(0))),
+            Self::Many(bundle) => bundle.answer(Ok(own)),
+        }
+    }
+
+    fn fail(self, error: Error) {
+        match self {
+            Self::One(caller) => _ = caller.send(Err(error)),
+            Self::Many(bundle) => bundle.answer(Err(error)),
         }
     }
 }
