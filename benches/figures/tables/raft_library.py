@@ -16,7 +16,7 @@ from harness.usage import CpuMeter
 # A contestant is a binary and its options. A ratio is the first one's figure over the row's.
 CONTESTANTS = [
     "flotilla",
-    "flotilla deferred",
+    "flotilla eager",
     "openraft",
     "openraft early",
     "openraft linger",

@@ -50,7 +50,7 @@ pub struct Config {
     pub digest_interval: Duration,
     /// A leader sends entries at once only to the fastest quorum, and to the other followers in
     /// batches with this period, at most a tenth of the election timeout. That saves their syncs
-    /// while all requests arrive at the leader. The default is zero, which defers nothing.
+    /// while all requests arrive at the leader. The default is 10 ms, and zero defers nothing.
     pub deferred_replication: Duration,
     /// The certificates for the links. Without them, anybody who reaches the port can change the
     /// state.
@@ -85,7 +85,7 @@ impl Config {
             snapshot_after_bytes: 32 << 20,
             version: 0,
             digest_interval: Duration::from_mins(10),
-            deferred_replication: Duration::ZERO,
+            deferred_replication: Duration::from_millis(10),
             #[cfg(feature = "tls")]
             tls: None,
             transport: None,

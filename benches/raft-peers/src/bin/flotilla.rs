@@ -1,4 +1,4 @@
-//! A node on flotilla-raft-host. The option `deferred` turns on deferred replication.
+//! A node on flotilla-raft-host. The option `eager` turns off deferred replication.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -34,8 +34,8 @@ async fn main() {
     let mut config = Config::new(&arguments.directory, &own, founders);
     config.election_timeout = ELECTION_TIMEOUT;
     config.request_timeout = Duration::from_mins(1);
-    if arguments.has("deferred") {
-        config.deferred_replication = Duration::from_millis(10);
+    if arguments.has("eager") {
+        config.deferred_replication = Duration::ZERO;
     }
     let replica = Replica::start(config, Sum(0)).await.expect("the replica starts");
     if arguments.id != 1 {
