@@ -20,11 +20,12 @@ pub struct Status {
     pub commit_index: u64,
     /// The last entry that the state machine has applied.
     pub applied_index: u64,
-    /// The last entry that the newest snapshot covers; 0 without a snapshot.
+    /// The last entry that the newest snapshot covers; 0 without a snapshot. With a
+    /// [`DiskMachine`](crate::DiskMachine), that machine's own files usually serve as the snapshot.
     pub snapshot_index: u64,
     /// The members, this replica included. Before the group exists, these are its founders.
     pub members: Vec<Member>,
-    /// The size of the log's entries in memory that no snapshot covers.
+    /// The size of the log's entries above `snapshot_index`, without their padding on disk.
     pub log_bytes: u64,
     /// The snapshots that this replica is sending or receiving.
     pub transfers: Vec<Transfer>,

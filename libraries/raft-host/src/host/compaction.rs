@@ -76,11 +76,12 @@ impl Compaction {
         self.log_bytes += bytes as u64;
     }
 
-    /// Records the durable file of the last capture.
-    pub(super) fn on_saved(&mut self, file: &SnapshotFile) {
+    /// Records the durable file of the last capture, and returns that capture.
+    pub(super) fn on_saved(&mut self, file: &SnapshotFile) -> Capture {
         let (capture, covered_bytes) = self.running.take().expect("a file follows its capture");
         let log_bytes = self.log_bytes.saturating_sub(covered_bytes);
         self.replace_newest(file, capture == Capture::Snapshot, log_bytes);
+        capture
     }
 
     /// Records a received snapshot that this replica is going to restore.

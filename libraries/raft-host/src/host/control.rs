@@ -104,3 +104,21 @@ impl Versions {
         Ok(Self { protocol: reader.number("protocol")?, commands: reader.small("version")? })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_raft::{Index, Term};
+
+    use super::*;
+
+    #[test]
+    fn control_entries_have_their_stored_bytes() {
+        let versions = Control::Versions(Versions { protocol: 1, commands: 300 });
+        for (control, bytes) in [(versions, &[1, 1, 0xAC, 2][..]), (Control::Digest, &[2])] {
+            let payload = control.to_payload();
+            assert_eq!(payload.bytes(), bytes);
+            let entry = Entry { index: Index(1), term: Term(1), kind: EntryKind::Normal, payload };
+            assert_eq!(Control::of(&entry), Some(control));
+        }
+    }
+}

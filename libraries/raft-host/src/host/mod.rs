@@ -47,6 +47,7 @@ mod reads;
 mod records;
 mod recovery;
 mod report;
+mod resume;
 mod sessions;
 mod settings;
 mod snapshot_file;

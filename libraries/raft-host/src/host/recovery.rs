@@ -12,19 +12,17 @@
 
 use flotilla_raft::chunks::Session;
 use flotilla_raft::codec::Reader;
-use flotilla_raft::{ForcedRecovery, Index, Input, Recovered, SplitMix64, Term, Time, Write};
+use flotilla_raft::{ForcedRecovery, Index, Input, SplitMix64, Term, Time, Write};
 use flotilla_shard::ShardId;
 use flotilla_storage::{
     Disk, DiskError, FrameWrite, Log, Options, RecoveredLane, Recovery, SnapshotReader, examine,
 };
 
-use super::compaction::Newest;
 use super::identity::{DiskId, Identity};
 use super::journal::{GROUP, Journal};
-use super::ledger::Ledger;
 use super::network::OUTDATED;
+use super::resume::{check_in_log, describe_start, restart_of_log, save_checkpoint};
 use super::settings::fill_first_configuration;
-use super::snapshot_file::has_state;
 use super::state::State;
 use super::{
     AnyMachine, Applier, Changes, Compaction, Digests, Host, Leading, Peers, Phase, Proposals,
@@ -43,8 +41,11 @@ impl<M: Send + 'static> Host<M> {
     ) -> Result<Self, Failure> {
         let mut random = SplitMix64::new(seed);
         let settings = Settings::new(config);
-        let (recovery, mut lane) = Recovery::read_without_payloads(disk, options, random.draw())
-            .map_err(Failure::of_recovery)?;
+        let read = |disk: &mut dyn Disk, seed| {
+            Recovery::read_without_payloads(disk, options.clone(), seed)
+                .map_err(Failure::of_recovery)
+        };
+        let (mut recovery, mut lane) = read(disk, random.draw())?;
         let stored = stored_identity(&lane)?;
         check_intact(&lane, stored.as_ref())?;
         if let Some(identity) = &stored {
@@ -58,7 +59,16 @@ impl<M: Send + 'static> Host<M> {
             group: None,
         });
 
-        let state = State::open(machine, identity.disk, settings.versions)?;
+        let mut state = State::open(machine, identity.disk, settings.versions)?;
+        if let Some(recovered) = lane.shards.get(&GROUP)
+            && let Some(write) = restart_of_log(&state.ledger, recovered, &identity)
+        {
+            let mut log = recovery.begin(disk).map_err(Failure::of_recovery)?;
+            let meta = write.snapshot.as_ref().expect("the write begins the log anew");
+            save_checkpoint(&mut state, meta, &mut log, disk)?;
+            write_now(&mut log, disk, &identity, &[(GROUP, write)]).map_err(Failure::of_disk)?;
+            (recovery, lane) = read(disk, random.draw())?;
+        }
         let recovered = lane.shards.remove(&GROUP).unwrap_or_default();
         let start = recovered.snapshot.clone();
         let (newest, unusable) = describe_start(disk, &lane, start.index);
@@ -175,39 +185,6 @@ fn describe_damage(lane: &RecoveredLane) -> String {
         Some(frame) => format!("{} can't be read at offset {}", frame.file, frame.offset),
         None => "a part of the log was lost before the last start".to_owned(),
     }
-}
-
-/// Describes the file at which the log begins. Also returns the reason why a machine could not get
-/// its state from that file, if one is known without reading it all.
-fn describe_start(
-    disk: &mut dyn Disk,
-    lane: &RecoveredLane,
-    index: Index,
-) -> (Newest, Option<String>) {
-    let damaged = Newest { index, is_damaged: true, ..Newest::default() };
-    if let Some(error) = lane.lost_snapshots.get(&GROUP) {
-        return (damaged, Some(error.to_string()));
-    }
-    let Some(file) = lane.snapshots.get(&GROUP) else { return (Newest::default(), None) };
-    match has_state(disk, file) {
-        Ok(has_state) => {
-            let lacks = || format!("the state machine's own files lack the entries up to {index}");
-            let newest = Newest { index, bytes: file.bytes, has_state, is_damaged: false };
-            (newest, (!has_state).then(lacks))
-        }
-        Err(error) => (damaged, Some(error.to_string())),
-    }
-}
-
-/// Fails unless the log has the last entry that a machine on disk has applied. The machine would
-/// otherwise skip other entries with those indexes.
-fn check_in_log(ledger: &Ledger, recovered: &Recovered) -> Result<(), Failure> {
-    let Ledger { index, term, .. } = *ledger;
-    let is_start = (recovered.snapshot.index, recovered.snapshot.term) == (index, term);
-    if is_start || recovered.entries.iter().any(|it| (it.index, it.term) == (index, term)) {
-        return Ok(());
-    }
-    Err(Failure::Damaged(format!("it lacks entry {index}, which the state machine has applied")))
 }
 
 /// Makes an identity and these writes durable, and then attests their frame with an empty one.

@@ -48,7 +48,7 @@ impl<M: Send + 'static> Host<M> {
                 Some(_) => configuration.members().into_iter().filter_map(member).collect(),
                 None => self.settings.founders.iter().map(founder).collect(),
             },
-            log_bytes: self.raft.log_bytes(),
+            log_bytes: self.journal.log.bytes_since_snapshot(),
             transfers: self.transfers.report(&self.identity, core.commit),
             counters: self.counters,
         }

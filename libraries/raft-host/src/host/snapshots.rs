@@ -52,8 +52,8 @@ impl<M: Send + 'static> Host<M> {
         match result {
             Ok(stored) => {
                 let meta = Box::new(stored.file.meta.clone());
-                self.counters.snapshots_taken += 1;
-                self.compaction.on_saved(&stored.file);
+                let capture = self.compaction.on_saved(&stored.file);
+                self.counters.snapshots_taken += u64::from(capture == Capture::Snapshot);
                 self.keep_snapshot();
                 self.journal.log.snapshot_durable(*stored);
                 self.step(Input::Compact { meta });

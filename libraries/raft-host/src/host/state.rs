@@ -184,7 +184,7 @@ impl<M> State<M> {
     }
 
     /// Returns the index and the content of the file.
-    fn capture(&mut self, capture: Capture) -> Result<(Index, Content), Failure> {
+    pub(super) fn capture(&mut self, capture: Capture) -> Result<(Index, Content), Failure> {
         self.reopen()?;
         let machine = &mut self.machine.methods;
         match capture {

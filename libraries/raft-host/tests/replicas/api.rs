@@ -48,6 +48,18 @@ pub(crate) async fn start(config: &Config) -> Replica<Journal> {
     Replica::start(config.clone(), Journal::default()).await.expect("the replica starts")
 }
 
+/// Flips a bit in the log's entry that has this text.
+pub(crate) fn damage_entry(directory: &Path, text: &[u8]) {
+    for file in std::fs::read_dir(directory).expect("the directory exists") {
+        let path = file.expect("the directory is readable").path();
+        let mut bytes = std::fs::read(&path).expect("the file is readable");
+        if let Some(place) = bytes.windows(text.len()).take(64 << 10).position(|it| it == text) {
+            bytes[place] ^= 1;
+            std::fs::write(&path, bytes).expect("the file is writable");
+        }
+    }
+}
+
 pub(crate) async fn failure(config: Config) -> Failure {
     Replica::start(config, Journal::default()).await.expect_err("the start fails")
 }
@@ -194,14 +206,7 @@ async fn damaged_log_of_a_sole_member_fails_the_start_until_recovery_is_forced()
     replica.propose("kept").await.expect("the only voter runs");
     replica.propose("a rotten entry").await.expect("the only voter runs");
     assert_eq!(replica.stop().await, Ok(()));
-    for file in std::fs::read_dir(&config.directory).expect("the directory exists") {
-        let path = file.expect("the directory is readable").path();
-        let mut bytes = std::fs::read(&path).expect("the file is readable");
-        if let Some(place) = bytes.windows(6).take(64 << 10).position(|it| it == b"rotten") {
-            bytes[place] ^= 1;
-            std::fs::write(&path, bytes).expect("the file is writable");
-        }
-    }
+    damage_entry(&config.directory, b"rotten");
     let failure = failure(config.clone()).await;
     assert!(matches!(&failure, Failure::Damaged(text) if text.contains("offset")), "{failure}");
     assert_eq!(force_recovery(&config.directory).map(|survivor| survivor.dropped_entries), Ok(1));

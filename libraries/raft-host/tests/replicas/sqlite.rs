@@ -2,7 +2,7 @@
 
 #[path = "../../examples/sqlite.rs"]
 #[expect(dead_code, reason = "the test's child calls `run` instead of `main`")]
-mod example;
+pub(crate) mod example;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -11,11 +11,11 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use flotilla_raft_host::simulation::{Simulation, SplitMix64};
-use flotilla_raft_host::{Config, DiskMachine as _, Replica};
+use flotilla_raft_host::{Config, DiskMachine as _, Failure, Replica, force_recovery};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::api::founders;
+use crate::api::{damage_entry, founders};
 use crate::free_port;
 use crate::processes::{Node, ask, wait_until};
 use crate::released::run;
@@ -213,7 +213,8 @@ fn node_with_a_full_disk_waits_and_catches_up_in_namespaces() {
         let ticket = until_answered(&cluster.ports, "TICKET");
         let request = format!("ONCE {ticket} INSERT INTO t VALUES (zeroblob(20000000))");
         let reply = ask(cluster.ports[2], &request).expect("the node runs");
-        assert!(reply.contains("disk of this replica or of the leader is full"), "{reply}");
+        let statuses = cluster.ports.map(|port| ask(port, "STATUS"));
+        assert!(reply.contains("is full: free some space"), "{reply} {statuses:?}");
         cluster.nodes[1] = None;
         (0..3).for_each(|node| fs::remove_file(filler(node)).expect("the filler exists"));
         cluster.start(1);
@@ -224,12 +225,20 @@ fn node_with_a_full_disk_waits_and_catches_up_in_namespaces() {
 }
 
 async fn start_alone(root: &TempDir) -> Replica<example::Database> {
-    let [config]: [Config; 1] = founders(root.path());
-    let database = example::Database::new(root.path().join("data.sqlite")).expect("a new file");
-    Replica::start_on_disk(config, database).await.expect("the replica starts")
+    let [config] = founders(root.path());
+    start(&config, root.path()).await.expect("the replica starts")
 }
 
-async fn execute(replica: Replica<example::Database>, sql: &str) -> String {
+/// Starts a replica in this process, with its database in `root`.
+pub(crate) async fn start(
+    config: &Config,
+    root: &Path,
+) -> Result<Replica<example::Database>, Failure> {
+    let database = example::Database::new(root.join("data.sqlite")).expect("an intact file");
+    Replica::start_on_disk(config.clone(), database).await
+}
+
+pub(crate) async fn execute(replica: Replica<example::Database>, sql: &str) -> String {
     let reply = replica.propose(sql).await.expect("the only voter runs");
     String::from_utf8(reply).expect("a reply is a text")
 }
@@ -307,4 +316,25 @@ fn database_passes_the_simulation() {
     };
     let report = Simulation::on_disk(create).run(0..1, command).expect("the example is sound");
     assert!(report.restores > 0, "{report:?}");
+}
+
+#[tokio::test]
+async fn forced_recovery_of_a_damaged_log_keeps_all_that_the_database_has() {
+    let root = tempfile::tempdir().expect("a directory for the test");
+    let [config] = founders(root.path());
+    let replica = start(&config, root.path()).await.expect("the replica starts");
+    for sql in ["CREATE TABLE t(x)", "INSERT INTO t VALUES ('rotten')", "INSERT INTO t VALUES (2)"]
+    {
+        assert_eq!(execute(replica.clone(), sql).await, "OK []");
+    }
+    assert_eq!(replica.stop().await, Ok(()));
+    damage_entry(&config.directory, b"rotten");
+    assert!(matches!(start(&config, root.path()).await, Err(Failure::Damaged(_))));
+    assert_eq!(force_recovery(&config.directory).map(|survivor| survivor.dropped_entries), Ok(2));
+    for count in 3..5 {
+        let replica = start(&config, root.path()).await.expect("the replica starts");
+        let sql = "INSERT INTO t VALUES (0); SELECT count(*) FROM t";
+        assert_eq!(execute(replica.clone(), sql).await, format!("OK [[{count}]]"));
+        assert_eq!(replica.stop().await, Ok(()));
+    }
 }
