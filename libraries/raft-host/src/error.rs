@@ -50,8 +50,10 @@ pub enum Cause {
     /// Too many requests wait, at this replica or at the leader.
     #[error("too many requests are waiting: retry later")]
     Overloaded,
-    /// The disk of this replica or of the leader is full.
-    #[error("the disk of this replica or of the leader is full: free some space")]
+    /// The disk of this replica, of the leader or of too many voters is full.
+    #[error(
+        "the disk of this replica, of the leader or of too many voters is full: free some space"
+    )]
     DiskFull,
     /// The group is not founded yet, or this replica is not one of its members.
     #[error(

@@ -64,9 +64,19 @@ impl<M: Send + 'static> Host<M> {
             Cause::DiskFull
         } else if self.reachable_leader().is_none() {
             Cause::NoLeader
+        } else if self.needs_full_peer() {
+            Cause::DiskFull
         } else {
             Cause::Timeout
         }
+    }
+
+    /// Whether the leader has reported a full disk, or so many voters that no majority is left.
+    fn needs_full_peer(&self) -> bool {
+        let is_full = |id: ReplicaId| self.peers.route(id).is_some() && !self.peers.is_fit(id);
+        let voters = &self.raft.configuration().voters;
+        let with_room = voters.iter().filter(|voter| !is_full(**voter)).count();
+        self.raft.leader().is_some_and(is_full) || with_room <= voters.len() / 2
     }
 
     /// The problem of the member `id` at this address. Without an id, no group exists here yet, and

@@ -320,3 +320,11 @@ fn programs_of_different_versions_compare_no_digests() {
     world.run(3 * SECOND);
     assert_eq!((problem(&world, 0, 2), failure(&world, 2)), (None, String::new()));
 }
+
+#[test]
+fn proposal_names_the_full_disks_of_the_followers_that_it_needs() {
+    let mut world = found(World::new(5));
+    (1..FOUNDERS).for_each(|node| world.nodes[node].disk.set_capacity(Some(0)));
+    let error = (0..200).find_map(|_| propose(&mut world, 0, None, 10_000).err());
+    assert_eq!(error, Some(Error::Unknown(Cause::DiskFull)));
+}
