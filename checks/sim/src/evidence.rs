@@ -183,6 +183,7 @@ fn branch_floor(branch: Branch) -> u64 {
         Branch::LinkSaturated | Branch::RequestsResent | Branch::SnapshotDue => 3_800,
         Branch::DecisionWaits | Branch::TurnEnds => 5_600,
         Branch::ReadChanged | Branch::ReplyPostponed | Branch::SharedReadFails => 8_900,
+        Branch::EntryPauses => 10_000,
         Branch::OrphanRecovered => 28_000,
         Branch::RequestsWait => 400_000,
     }

@@ -68,6 +68,7 @@ impl Forcing {
                 Branch::RequestsWait => (65, [100, 600]),
                 Branch::SnapshotDue => (25, [3, 20]),
                 Branch::RequestsResent => (15, [5, 30]),
+                Branch::EntryPauses => (30, [20, 150]),
                 MoveFails | DecisionRepeated | LockRefused => (12, [20, 80]),
                 Branch::SharedReadFails | Branch::FollowerRefuses | DecisionWaits => {
                     (40, [200, 500])

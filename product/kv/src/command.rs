@@ -83,7 +83,6 @@ use flotilla_shard::FEATURE_LEVEL;
 use crate::args::Args;
 use crate::execute::{ReadFn, WriteFn};
 use crate::internal::Internal;
-use crate::values::Value;
 
 /// The latest command table version that this binary knows. Every log entry names its version, so
 /// that replicas with different binaries can't diverge (P12).
@@ -150,12 +149,6 @@ pub struct Spec {
     pub(crate) options_level: Option<LevelFn>,
     /// The cost of one call.
     pub complexity: &'static str,
-    /// The quantity to which the work of one call is proportional.
-    pub cost: Cost,
-    /// Estimates the work that certain arguments add to the `cost` of a command with one key.
-    pub(crate) work_by_options: Option<WorkFn>,
-    /// The bytes that a JSON write reads in a match of its path, if one walk is not enough.
-    pub(crate) bytes_in_match: Option<fn(Args<'_>, flotilla_json::Node<'_>) -> usize>,
     /// Computes the bytes that the command may generate beyond its payload.
     pub(crate) padding: Option<fn(Args<'_>) -> usize>,
     /// Whether a call that locks all shards may send the write to a large value, instead of
@@ -183,30 +176,6 @@ pub struct Spec {
     pub(crate) argument_error: Option<ArgumentErrorFn>,
     /// The function that executes the command on a replica.
     pub(crate) run: Run,
-}
-
-/// The quantity to which the work of a command is at most proportional (P15).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Cost {
-    /// The number of arguments.
-    Arguments,
-    /// A count among the arguments.
-    Count,
-    /// The number of elements in the values of its keys.
-    Values,
-    /// Like `Values`, for a command that shares the pieces of a long string and reads none.
-    Copy,
-    /// The length of a serialized value among the arguments.
-    Payload,
-    /// The values of the keys that a script declares.
-    Script,
-    /// One page of the shard's keys.
-    Page,
-    /// All keys of the shard.
-    Shard,
-    /// The length of the command's JSON documents, times the steps of its paths.
-    Paths,
 }
 
 /// The location of a command's keys, other than those at fixed positions.
@@ -242,9 +211,6 @@ pub(crate) type LevelFn = fn(Args<'_>) -> u8;
 
 /// Returns the flags of a command's first key.
 pub(crate) type KeyFlagsFn = fn(Args<'_>) -> &'static [KeyFlag];
-
-/// Returns the number of elements that a command processes in the value of its key.
-pub(crate) type WorkFn = fn(Args<'_>, Value<'_>) -> Option<usize>;
 
 /// Returns the error text for arguments that are invalid whatever the data.
 pub(crate) type ArgumentErrorFn = fn(Args<'_>) -> Option<Vec<u8>>;

@@ -26,6 +26,7 @@
 //! - While an import has paused expiry, writes still find expired keys (`write_observed`).
 
 pub mod compound;
+pub(crate) mod event_loop;
 pub mod home_call;
 pub mod lending;
 pub(crate) mod memory;
@@ -52,19 +53,20 @@ pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
 pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
+pub use event_loop::take_spent;
+pub(crate) use event_loop::{is_paused, require_job, reserve_work, spend};
 pub use memory::{NEEDS_MEMORY, READ_REPLY_COPIES};
 pub(crate) use memory::{reserve, reserve_reply};
 pub use meter::MemoryWait;
 pub(crate) use meter::{MemoryNeeds, Meter, UNDONE_KEY_BYTES, Verdict, may_need_memory};
+pub use work::with_read_limit;
 pub use work::{WORK_PER_BYTE, charge, charged, read_reply_error, reply_too_long};
 pub(crate) use work::{full_reply_max, json_bytes_max, value_max};
-pub use work::{take_work, with_read_limit};
 
 use crate::args::Args;
 use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};
 use crate::feed::Tag;
 use crate::level::set_level;
-use crate::limits::SMALL_WORK_MAX;
 use crate::publications::is_publish;
 use crate::scope::Scope;
 use crate::state::{ShardState, ShardView};
@@ -78,7 +80,8 @@ use ownership::WritableKeys;
 pub use work::ELEMENT_BYTES;
 pub(crate) use work::{
     BYTES_PER_ELEMENT, check_geo_work, check_lowered_limit, check_scan, check_work,
-    has_large_limit, lowered_limit, record_scan, record_work, reply_max, with_limit, work_max,
+    has_large_limit, lowered_limit, record_scan, record_work, replicated_work_max, reply_max,
+    take_work, with_limit, work_max,
 };
 
 /// The RESP error that replaces a reply above the limit.
@@ -87,6 +90,9 @@ pub const REPLY_TOO_LONG: &[u8] =
 
 /// The text of the error for a command that needs memory at the memory limit.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+/// So many arguments of a command are covered by the reservation of its batch or its script.
+const FEW_ARGUMENTS: usize = 8;
 
 /// A function that answers without changing anything.
 pub(crate) type ReadFn = fn(&ReadCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
@@ -131,6 +137,44 @@ impl ShardState {
             return Verdict::Fits;
         }
         self.write_metered(scope, args, hash, out)
+    }
+
+    /// Executes a command like `write`, where no rollback follows. Returns false if the entry has
+    /// paused before that command.
+    #[inline]
+    pub(crate) fn try_write(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        self.write_quickly(scope, args, None, out) || self.try_write_slowly(scope, args, None, out)
+    }
+
+    /// Like `try_write`, for any command.
+    #[inline]
+    fn try_write_slowly(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        hash: Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let start = out.len();
+        let seed = self.context.seed;
+        let changes = self.keyspace.changes;
+        self.write_slowly(scope, args, hash, out);
+        if self.context.meter.is_exceeded() {
+            assert_eq!(
+                self.keyspace.changes, changes,
+                "a command reserves before its first change"
+            );
+        }
+        if is_paused() {
+            out.truncate(start);
+            self.context.seed = seed;
+        }
+        !is_paused()
     }
 
     /// Executes a plain `SET`. Returns false, and does nothing, if the command needs another path.
@@ -239,6 +283,10 @@ impl ShardState {
             scope.now_ms = self.clock_without_expiry(spec, args, scope.now_ms);
         }
         let context = self.replay_context(scope.now_ms);
+        if let Err(failure) = effects::reserve(&self.keyspace, spec, args, scope.now_ms) {
+            fail(failure, start, out);
+            return false;
+        }
         let recording =
             Recording::begin(&mut self.keyspace, spec, args, scope.now_ms, self.context.level);
         let is_within_limits = if self.keyspace.has_listeners() {
@@ -278,14 +326,39 @@ impl ShardState {
         set_level(self.context.level);
         let done = match admit(scope, args) {
             None => Err(rejection_error(args)),
-            Some(spec) if self.context.meter.has_request() => {
-                self.run_metered(scope, spec, args, out)
-            }
-            Some(spec) => self.run_function(scope, spec, args, out),
+            Some(spec) => self.run_admitted(scope, spec, args, out),
         };
-        let is_at_limit = done.as_ref().is_err_and(Failure::is_of_limit);
-        finish_reply(done, start, out);
+        let Err(failure) = done else {
+            spend((out.len() - start) / work::REPLY_BYTES_PER_ELEMENT);
+            return true;
+        };
+        // The limit of the event loop may be the cause. Only a job can tell.
+        if failure.is_of_work() {
+            event_loop::pause();
+        }
+        let is_at_limit = failure.is_of_limit();
+        fail(failure, start, out);
         !is_at_limit
+    }
+
+    /// Reserves the work on a logged command's arguments, and calls its function.
+    #[inline]
+    fn run_admitted(
+        &mut self,
+        scope: &Scope<'_>,
+        spec: &'static Spec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        event_loop::reserve_arguments(
+            args.len().saturating_sub(FEW_ARGUMENTS),
+            args.bytes().len(),
+        )?;
+        if self.context.meter.has_request() {
+            self.run_metered(scope, spec, args, out)
+        } else {
+            self.run_function(scope, spec, args, out)
+        }
     }
 
     /// Calls the function of a logged command.
@@ -337,25 +410,17 @@ impl ShardView<'_> {
         finish_reply(memory::with_cause(self.admit_and_read(scope, args, out)), start, out);
     }
 
-    /// Executes a read like `read`, unless it would process more than `elements` elements. Returns
-    /// whether a reply was appended.
+    /// Executes a read like `read`, under a limit that the caller has set. Returns false, and
+    /// appends nothing, if the read fails at a limit on its work.
     #[inline]
-    pub(crate) fn try_read(
-        self,
-        scope: &Scope<'_>,
-        args: Args<'_>,
-        elements: usize,
-        out: &mut Vec<u8>,
-    ) -> bool {
+    pub(crate) fn try_read(self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        // Every feature level allows this much.
-        let elements = elements.min(SMALL_WORK_MAX);
         set_level(self.context.level);
-        let Some(done) = work::try_within(elements, || self.admit_and_read(scope, args, out))
-        else {
+        let done = self.admit_and_read(scope, args, out);
+        if done.as_ref().is_err_and(Failure::is_of_work) {
             out.truncate(start);
             return false;
-        };
+        }
         finish_reply(done, start, out);
         true
     }

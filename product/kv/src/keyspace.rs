@@ -95,7 +95,7 @@ use crate::hashing::{KeyHasher, hash_words};
 use crate::scope::SlotSet;
 use crate::values::hash::first_expiry_ms;
 use crate::values::string::FLAT_BYTES_MAX;
-use crate::values::{Collection, Form, Kind, Large, Owned, Value, packed};
+use crate::values::{Collection, Form, Large, Owned, Value, packed};
 
 /// No key has expired at this time, so a lookup also finds the keys that wait for a purge.
 pub(crate) const BEFORE_ANY_EXPIRY_MS: u64 = 0;
@@ -135,9 +135,6 @@ pub struct Keyspace {
     pub(crate) evicted: u64,
     /// Number of changes to keys, for the save points. Not replicated state.
     pub(crate) changes: u64,
-    /// Whether a key has ever held a tree, a JSON document or a long string. Until then no command
-    /// scans much.
-    pub(crate) has_had_large_value: bool,
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
     /// Index of the last entry that changed replies, but no table: a swap of databases, or a new
@@ -241,7 +238,6 @@ impl Keyspace {
             records_messages: false,
             spare_undo: None,
             index: 0,
-            has_had_large_value: false,
             reads: Counter::default(),
             lookups: Default::default(),
             expired: 0,
@@ -320,7 +316,6 @@ impl Keyspace {
         value: &[u8],
         expires_at_ms: Option<u64>,
     ) {
-        self.note_string(value.len());
         self.set_hashed(at.into(), self.hasher.hash(key), key, value, expires_at_ms);
     }
 
@@ -381,15 +376,6 @@ impl Keyspace {
         self.change(at, |change| change.set(key, value, nonzero_expiry(expires_at_ms)));
     }
 
-    /// Records that a key holds a string of this length.
-    #[inline(always)]
-    fn note_string(&mut self, bytes: usize) {
-        if bytes > FLAT_BYTES_MAX {
-            std::hint::cold_path();
-            self.has_had_large_value = true;
-        }
-    }
-
     /// Sets a key to a string or a packed collection.
     #[inline]
     pub(crate) fn set_flat(
@@ -409,7 +395,6 @@ impl Keyspace {
         let hash = self.hasher.hash(key);
         let expires_at_ms = nonzero_expiry(expires_at_ms);
         let item = Item::tree(key, large, expires_at_ms);
-        self.has_had_large_value = true;
         self.change(at, |change| change.set_item(hash, key, item));
     }
 
@@ -437,10 +422,7 @@ impl Keyspace {
     ) {
         match value {
             Value::String(value) => self.set(at, key, value, expires_at_ms),
-            Value::Packed(kind, value) => {
-                self.has_had_large_value |= kind == Kind::Json;
-                self.set_flat(at, key, Flat::packed(value), expires_at_ms);
-            }
+            Value::Packed(_, value) => self.set_flat(at, key, Flat::packed(value), expires_at_ms),
             Value::Large(large) => self.set_large(at, key, large.clone(), expires_at_ms),
         }
     }
@@ -451,7 +433,6 @@ impl Keyspace {
         match value {
             Copied::Value(value) => self.set_value(at, key, value.as_value(), expires_at_ms),
             Copied::LongString(item) => {
-                self.has_had_large_value = true;
                 let hash = self.hasher.hash(key);
                 self.change(at, |change| change.set_item(hash, key, item));
             }

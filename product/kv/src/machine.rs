@@ -1,9 +1,9 @@
 //! The state machine of one shard: applies entries, answers reads, and computes the state hash.
 //!
 //! Every replica has a [`Machine`]. The replica's *host*, the node, passes it each committed Raft
-//! entry in order: on the event loop, or on a job thread if the entry is heavy. The host reads
-//! between entries. [`Machine::apply`] is a pure function of the state and the entry, so all
-//! replicas reach the same state and give the same replies.
+//! entry in order: on the event loop, until a heavy entry pauses and a job resumes it
+//! (`machine/pause.rs`). The host reads between entries. [`Machine::apply`] is a pure function of
+//! the state and the entry, so all replicas reach the same state and give the same replies.
 //!
 //! An entry is empty, a cluster map, an eviction, the verdict on a long script, or batches of
 //! commands. Each batch comes from one origin ([`crate::entry`]). The machine applies an entry with
@@ -35,7 +35,6 @@ mod answers;
 mod awaited;
 mod batch;
 mod buffers;
-mod cost;
 mod expiring;
 mod groups;
 mod growth;
@@ -44,6 +43,7 @@ mod home;
 mod locks;
 mod metered;
 pub(crate) mod moves;
+mod pause;
 mod postponed;
 mod reads;
 mod scripts;
@@ -59,11 +59,13 @@ use flotilla_shard::{ClusterMap, Slot, slot_of};
 
 use self::batch::small_batch_commands;
 use self::moves::Moves;
+use self::pause::{Pause, Place, Progress};
 use crate::cluster::map_in;
 use crate::command::TABLE_VERSION;
 use crate::commands::generic::whole;
 use crate::entry::{EntryView, Origin};
 use crate::eviction::is_eviction;
+use crate::execute::event_loop::{limit_entry, require_job, take_spent};
 use crate::following::MARKER;
 use crate::index_catalog::Catalog;
 use crate::indexes::{Indexes, WORK_PER_ELEMENT};
@@ -98,9 +100,8 @@ pub const FREED_PER_ENTRY: usize = 1_024;
 const PURGED_PER_COMMAND: usize = 2;
 const FREED_PER_COMMAND: usize = 4;
 
-/// Once an entry has examined this many elements, [`Machine::is_heavy`] estimates each further
-/// entry, even if the shard has only short strings.
-const LONG_SCAN_ELEMENTS: usize = 256;
+/// Processing an element takes about as long as applying this many bytes of payload.
+const PAYLOAD_BYTES_PER_ELEMENT: usize = 16;
 
 /// The replicated state of a shard.
 #[derive(Debug)]
@@ -123,8 +124,8 @@ pub struct Machine {
     pub(crate) cluster_map: Option<Box<ClusterMap>>,
     /// The search indexes. Not replicated state.
     pub(crate) indexes: Option<Box<Indexes>>,
-    /// Whether `indexes` has ever been set.
-    pub(crate) has_had_indexes: bool,
+    /// The entry that a job must resume.
+    pub(crate) pause: Option<Box<Pause>>,
 }
 
 impl Machine {
@@ -143,12 +144,13 @@ impl Machine {
             writer: None,
             cluster_map: None,
             indexes: None,
-            has_had_indexes: false,
+            pause: None,
         }
     }
 
     /// Applies the entry at `index` and adds its commands' outcomes to `answers`. An empty payload
     /// is one of Raft's own entries (a no-op, a configuration) and only advances the applied index.
+    /// If the entry has paused, applies its rest.
     ///
     /// # Errors
     /// [`Diverged`]: nothing was applied, and the machine must not be used further.
@@ -164,77 +166,26 @@ impl Machine {
         entry: &[u8],
         answers: &mut Answers,
     ) -> Result<(), Diverged> {
-        self.apply_for(index, entry, |_| true, answers)
+        self.try_apply(index, entry, usize::MAX, |_| true, answers).map(|_| ())
     }
 
-    /// Like `apply`, but adds outcomes only for the origins that `is_answered` accepts: this
-    /// replica answers no other origin.
-    pub fn apply_for(
+    /// Like `apply`, but pauses before the work exceeds so many `elements`, and then returns false.
+    /// The caller must then pass the same entry and answers with the limit `usize::MAX`, and must
+    /// not read the machine before.
+    ///
+    /// Adds outcomes only for the origins that `is_answered` accepts: this replica answers no other
+    /// origin.
+    pub fn try_apply(
         &mut self,
         index: u64,
         entry: &[u8],
+        elements: usize,
         is_answered: impl Fn(Origin) -> bool,
         answers: &mut Answers,
-    ) -> Result<(), Diverged> {
+    ) -> Result<bool, Diverged> {
         assert!(index > self.applied_index, "an entry is applied once, in the log's order");
-        if let Some(map) = map_in(entry) {
-            self.install_map(map);
-        } else if is_eviction(entry) {
-            self.evict(index, entry);
-        } else if trial::is_verdict(entry) {
-            self.apply_verdict(index, entry, &is_answered, answers);
-        } else if !entry.is_empty() {
-            let view =
-                EntryView::parse_header(entry).expect("the leader writes well-formed entries");
-            assert!(view.version <= TABLE_VERSION, "the entry's command table version is unknown");
-            // The comparison comes first, so that a diverged replica applies nothing.
-            self.compare(view.check)?;
-            // The entry runs at its leader's feature level, also when a later program replays it.
-            // The version of the command table is that level plus one.
-            let level = view.version.saturating_sub(1) as u8;
-            self.state.begin_entry(index, level);
-            self.begin_metering(view.grant);
-            self.state.context.kept_reply_bytes_max = postponed::threshold_bytes(&view);
-            self.advance(view.stamp_ms);
-            if let Some(ahead_ms) = view.ahead_ms {
-                self.state.keyspace.shift_clock(ahead_ms);
-            }
-            // `look_ahead` has prefetched the keys of an entry with a single batch.
-            if view.count() > 1 {
-                _ = self.state.keyspace.prefetch_keys(small_batch_commands(view));
-            }
-            let expiring_before = self.state.keyspace.expiring();
-            let generation_before = self.ownership.generation;
-            // Deferred scripts arrived before this entry's batches, and get its budget first.
-            if self.state.transactions.wake_deferred() {
-                self.resume_unlocked(&is_answered, answers);
-            }
-            let mut executed = 0;
-            for chunk in view.chunks() {
-                executed += self.apply_batch(&chunk, view.room, &is_answered, answers);
-                // The batch may have released locks.
-                if self.state.lock_queue().is_some() {
-                    self.resume_unlocked(&is_answered, answers);
-                }
-            }
-            // The abort of a cross-shard transaction is recorded only to refuse a late commit. None
-            // can arrive once the coordinator's low-water mark has passed the transaction.
-            if self.state.transactions.outcomes.has_aborted() {
-                let sessions = &self.sessions;
-                self.state.transactions.forget_aborted(|id| sessions.is_completed(id));
-            }
-            // The following removals belong to no client's command.
-            self.state.keyspace.set_writer(None, false);
-            // Purge faster than expiring keys arrive. One script may have set many.
-            // A move brings many at no cost.
-            if Gate::FastPurges.is_open(level) && self.ownership.generation == generation_before {
-                executed += self.state.keyspace.expiring().saturating_sub(expiring_before) as usize;
-            }
-            self.state.purge(view.stamp_ms, PURGED_PER_COMMAND * executed);
-            // A flush puts the slots' tables into the queue of memory to free. One command may have
-            // allocated the tables of 64 slots before that, so the freeing must keep pace with the
-            // commands too.
-            self.state.keyspace.free(FREED_PER_COMMAND * executed);
+        if !limit_entry(elements, || self.apply_payload(index, entry, &is_answered, answers))? {
+            return Ok(false);
         }
         // Reads and snapshots must not see changes that may yet be rolled back.
         assert!(self.state.context.attempt.is_none(), "each attempt ends within its entry");
@@ -243,7 +194,132 @@ impl Machine {
         if index.is_multiple_of(CHECKPOINT_INTERVAL) {
             self.record_checkpoint();
         }
+        Ok(true)
+    }
+
+    /// Applies an entry of any kind. Returns false if the entry has paused, perhaps at its start.
+    #[inline]
+    fn apply_payload(
+        &mut self,
+        index: u64,
+        entry: &[u8],
+        is_answered: &dyn Fn(Origin) -> bool,
+        answers: &mut Answers,
+    ) -> Result<bool, Diverged> {
+        if let Some(map) = map_in(entry) {
+            self.install_map(map);
+        } else if is_eviction(entry) {
+            self.evict(index, entry);
+        } else if trial::is_verdict(entry) {
+            if trial::runs_script(entry) && require_job().is_err() {
+                return Ok(false);
+            }
+            self.apply_verdict(index, entry, is_answered, answers);
+        } else if !entry.is_empty() {
+            let view =
+                EntryView::parse_header(entry).expect("the leader writes well-formed entries");
+            // Under a final grant, each command first frees all removed keys.
+            if view.grant.is_some_and(|grant| grant.is_final) && require_job().is_err() {
+                return Ok(false);
+            }
+            let (mut progress, resumed) = match self.pause.take() {
+                Some(pause) => (pause.progress, Some(pause.place)),
+                None => (self.begin_batches(index, view)?, None),
+            };
+            let applied = self.apply_batches(view, &mut progress, resumed, is_answered, answers);
+            if let Err(place) = applied {
+                self.pause = Some(Box::new(Pause { progress, place }));
+                return Ok(false);
+            }
+            self.end_batches(view, progress);
+        }
+        Ok(true)
+    }
+
+    /// Takes the steps of an entry before its first command.
+    #[inline]
+    fn begin_batches(&mut self, index: u64, view: EntryView<'_>) -> Result<Progress, Diverged> {
+        assert!(view.version <= TABLE_VERSION, "the entry's command table version is unknown");
+        // The comparison comes first, so that a diverged replica applies nothing.
+        self.compare(view.check)?;
+        self.state.begin_entry(index, level_of(view));
+        self.begin_metering(view.grant);
+        self.state.context.kept_reply_bytes_max = postponed::threshold_bytes(&view);
+        self.advance(view.stamp_ms);
+        if let Some(ahead_ms) = view.ahead_ms {
+            self.state.keyspace.shift_clock(ahead_ms);
+        }
+        // `look_ahead` has prefetched the keys of an entry with a single batch.
+        if view.count() > 1 {
+            _ = self.state.keyspace.prefetch_keys(small_batch_commands(view));
+        }
+        Ok(Progress {
+            batches: 0,
+            commands: 0,
+            expiring_before: self.state.keyspace.expiring(),
+            generation_before: self.ownership.generation,
+        })
+    }
+
+    /// Applies the commands of an entry, from its start or from the place of its pause. An error is
+    /// the place at which the entry pauses.
+    #[inline]
+    fn apply_batches(
+        &mut self,
+        view: EntryView<'_>,
+        progress: &mut Progress,
+        resumed: Option<Place>,
+        is_answered: &dyn Fn(Origin) -> bool,
+        answers: &mut Answers,
+    ) -> Result<(), Place> {
+        let mut in_batch = None;
+        match resumed {
+            // Deferred scripts arrived before this entry's batches, and get its budget first.
+            None if self.state.transactions.wake_deferred() => {
+                self.run_unlocked(is_answered, answers)?;
+            }
+            None | Some(Place::BeforeBatch) => {}
+            Some(Place::InBatch(place)) => in_batch = Some(place),
+            Some(Place::InQueue(group, step)) => {
+                self.resume_queued(&group, step, is_answered, answers);
+                self.run_unlocked(is_answered, answers)?;
+            }
+        }
+        for chunk in view.chunks().skip(progress.batches) {
+            progress.commands +=
+                self.apply_batch(&chunk, view.room, in_batch.take(), is_answered, answers)?;
+            progress.batches += 1;
+            // The batch may have released locks.
+            if self.state.lock_queue().is_some() {
+                self.run_unlocked(is_answered, answers)?;
+            }
+        }
         Ok(())
+    }
+
+    /// Takes the steps of an entry after its last command.
+    #[inline]
+    fn end_batches(&mut self, view: EntryView<'_>, progress: Progress) {
+        // The abort of a cross-shard transaction is recorded only to refuse a late commit. None
+        // can arrive once the coordinator's low-water mark has passed the transaction.
+        if self.state.transactions.outcomes.has_aborted() {
+            let sessions = &self.sessions;
+            self.state.transactions.forget_aborted(|id| sessions.is_completed(id));
+        }
+        // The following removals belong to no client's command.
+        self.state.keyspace.set_writer(None, false);
+        let Progress { commands: mut executed, expiring_before, generation_before, .. } = progress;
+        let level = level_of(view);
+        // Purge faster than expiring keys arrive. One script may have set many.
+        // A move brings many at no cost.
+        if Gate::FastPurges.is_open(level) && self.ownership.generation == generation_before {
+            executed += self.state.keyspace.expiring().saturating_sub(expiring_before) as usize;
+        }
+        self.state.purge(view.stamp_ms, PURGED_PER_COMMAND * executed);
+        // A flush puts the slots' tables into the queue of memory to free. One command may have
+        // allocated the tables of 64 slots before that, so the freeing must keep pace with the
+        // commands too.
+        self.state.keyspace.free(FREED_PER_COMMAND * executed);
     }
 
     /// Prefetches the keys of the small entries that are applied next; larger entries prefetch
@@ -288,11 +364,8 @@ impl Machine {
     /// bytes of payload that take as long. [`Machine::take_padded`] then has only copied bytes.
     #[inline]
     pub fn take_computed(&mut self) -> usize {
-        // The flag makes `is_heavy` estimate all further entries.
-        if self.state.context.note_examined() >= LONG_SCAN_ELEMENTS {
-            self.state.keyspace.has_had_large_value = true;
-        }
         std::mem::take(&mut self.state.context.computed_bytes)
+            + take_spent() * PAYLOAD_BYTES_PER_ELEMENT
     }
 
     /// The timestamp of the last applied entry, on the shard's clock: Unix milliseconds plus
@@ -421,4 +494,10 @@ impl Machine {
             self.state.keyspace.note_unpurged(earlier_ms, self.state.expiry_clock(stamp_ms));
         }
     }
+}
+
+/// The feature level of an entry: that of its leader, also when a later program replays the entry.
+/// The version of the command table is that level plus one.
+fn level_of(entry: EntryView<'_>) -> u8 {
+    entry.version.saturating_sub(1) as u8
 }

@@ -84,8 +84,8 @@ macro_rules! points {
 }
 
 points! {
-    /// A branch that one node may take at any time. Applying an entry has none. The last ones are
-    /// never forced, and only [noted](Branch::note).
+    /// A branch that one node may take at any time. None changes the result of an entry. The last
+    /// ones are never forced, and only [noted](Branch::note).
     Branch {
         /// The requests for one shard wait, as after a refusal.
         RequestsWait,
@@ -127,6 +127,8 @@ points! {
         ReplyPostponed,
         /// A leader has no room for a long reply.
         LinkSaturated,
+        /// An entry pauses at a reservation of work, and a job resumes it.
+        EntryPauses,
         /// A shard skips the rest of a batch, since the replies to its origin pile up.
         WritePostponed,
         /// For the same reason, a shard skips a write that leaves the lock queue.

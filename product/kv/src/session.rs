@@ -366,7 +366,8 @@ impl Session {
         words.fold(0, u64::wrapping_add)
     }
 
-    fn drop_records(&mut self, dropped: impl Fn(u64) -> bool) {
+    /// Forgets the replies at these positions.
+    pub(crate) fn drop_records(&mut self, dropped: impl Fn(u64) -> bool) {
         let mut records = std::mem::take(&mut self.records);
         records.retain(|(seq, record)| {
             let is_dropped = dropped(*seq);

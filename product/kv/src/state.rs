@@ -47,17 +47,20 @@ pub(crate) struct EntryContext {
     /// The feature level at which commands are executed. Reads between entries use it too.
     pub(crate) level: u8,
     /// The seed of random choices: the entry's index, and the number of draws in that entry.
-    seed: (u64, u64),
+    pub(crate) seed: (u64, u64),
     /// Whether the last command has aborted its transaction.
     pub(crate) is_aborted: bool,
     /// Bytes generated beyond the commands' payload, since the counter was last taken.
     pub(crate) generated_bytes: usize,
-    /// The work of scripts and of examined elements, in bytes of payload that take as long.
+    /// The work of scripts, in bytes of payload that take as long.
     pub(crate) computed_bytes: usize,
     /// Instructions that the entry's scripts have run.
     pub(crate) script_work: u64,
     /// The SHA-1s of the scripts whose compilation is part of `script_work`.
     compiled: Vec<[u8; 20]>,
+    /// Whether the entry has paused in a group that had all its scripts. The rollback has not
+    /// restored the scripts that this group has evicted from the cache.
+    pub(crate) has_checked_scripts: bool,
     /// Whether a script of level 2 or later is running.
     pub(crate) is_in_script: bool,
     /// Whether the shard is full, and the running commands' batch has used the memory that its
@@ -84,6 +87,16 @@ pub(crate) struct ShardView<'a> {
     pub(crate) metadata: Option<&'a Metadata>,
     pub(crate) context: &'a EntryContext,
     pub(crate) lock_queue: Option<&'a LockQueue>,
+}
+
+/// The counters that a group advances, even if its changes are rolled back.
+#[derive(Clone, Copy)]
+pub(crate) struct Counters {
+    seed: (u64, u64),
+    script_work: u64,
+    compiled_scripts: usize,
+    script_clock_micros: u64,
+    held_bytes: u64,
 }
 
 /// The state that a dry run may change, saved before the dry run.
@@ -140,6 +153,27 @@ impl ShardState {
         let (index, draws) = &mut self.context.seed;
         *draws += 1;
         hash_words(self.keyspace.hash_seed(), *index, *draws)
+    }
+
+    /// The counters before a group, in which the entry may pause.
+    #[inline]
+    pub(crate) fn counters(&self) -> Counters {
+        Counters {
+            seed: self.context.seed,
+            script_work: self.context.script_work,
+            compiled_scripts: self.context.compiled.len(),
+            script_clock_micros: self.scripts.clock_micros,
+            held_bytes: self.context.meter.held_bytes,
+        }
+    }
+
+    /// Sets the counters back, so that a job can repeat a group as if for the first time.
+    pub(crate) fn rewind(&mut self, before: Counters) {
+        self.context.seed = before.seed;
+        self.context.script_work = before.script_work;
+        self.context.compiled.truncate(before.compiled_scripts);
+        self.scripts.clock_micros = before.script_clock_micros;
+        self.context.meter.held_bytes = before.held_bytes;
     }
 
     /// Removes up to `at_most` expired keys, and stops at a key that a transaction holds. That
@@ -264,24 +298,6 @@ impl EntryContext {
     pub(crate) fn note_script(&mut self, work: u64) {
         self.script_work += work;
         self.computed_bytes += work as usize;
-    }
-
-    /// Accounts for the elements that commands have examined since the last call, and returns their
-    /// number. A script resets the thread's counter for each of its commands, so the machine calls
-    /// this before a script.
-    #[inline]
-    pub(crate) fn note_examined(&mut self) -> usize {
-        let elements = crate::execute::take_work() as usize;
-        self.note_elements(elements);
-        elements
-    }
-
-    /// Accounts for work on elements that only paces the host: no limit and no script counts it.
-    #[inline]
-    pub(crate) fn note_elements(&mut self, elements: usize) {
-        /// Examining an element takes about as long as applying this many bytes of payload.
-        const EXAMINED_ELEMENT_BYTES: usize = 16;
-        self.computed_bytes += elements * EXAMINED_ELEMENT_BYTES;
     }
 
     /// Accounts for the compilation of a script, unless this entry has done so. The count must not

@@ -316,10 +316,17 @@ fn a_long_script_is_undone_and_makes_the_next_entry_heavy_also_after_a_snapshot(
     shard.ask(&format!("RPUSH l {}", "1 ".repeat(50_001).trim_end()));
     for (long, reply) in [(spins, ":2 "), (sorts, ":4 ")] {
         let next = EntryWriter::new(TABLE_VERSION, shard.now_ms, None).finish();
-        assert!(!shard.machines[0].is_heavy(&next, 1_000_000));
+        let pauses = |machine: &mut Machine| {
+            let mut copy = restored(machine);
+            let index = copy.applied_index() + 1;
+            let applied =
+                copy.try_apply(index, &next, 1_000_000, |_| true, &mut Answers::default());
+            !applied.expect("no checkpoint is named")
+        };
+        assert!(!pauses(&mut shard.machines[0]));
         assert_eq!(shard.run(long, &[], &[]), []);
         shard.machines[1] = restored(&mut shard.machines[1]);
-        assert!(shard.machines.iter().all(|machine| machine.is_heavy(&next, 1_000_000)));
+        assert!(shard.machines.iter_mut().all(pauses));
         assert_eq!(shard.apply(1, &[]).iter().map(text).collect::<Vec<_>>(), [reply]);
     }
 }

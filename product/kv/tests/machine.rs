@@ -2,8 +2,6 @@
 //! key see, and what retries, lost answers and late attempts must not change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hint::black_box;
-use std::time::Instant;
 
 use flotilla_kv::command::table_version;
 use flotilla_kv::{
@@ -683,41 +681,4 @@ fn a_stream_has_something_for_who_has_not_read_it() {
     assert_eq!(readiness(&single, read), Readiness::For(usize::MAX));
     assert_eq!(readiness(&single, take), Readiness::For(2));
     assert_eq!(readiness(&single, &take.replace("GROUP g", "GROUP h")), Readiness::For(usize::MAX));
-}
-
-/// Compares the estimate of one command of 4,000 keys with those of 32 commands of 125 keys.
-/// A quadratic estimate takes 32 times as long for the one command.
-#[expect(clippy::disallowed_methods, reason = "an estimate does not count its own work")]
-fn assert_linear_estimate(machine: &Machine, line_of: impl Fn(usize) -> String) {
-    let time_of = |commands: usize| {
-        let line = line_of(4_000 / commands);
-        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let entry = entry_of(1_000, &[chunk_of(&head(1, 1, 1), &[(2, &args)])]);
-        let start = Instant::now();
-        for _ in 0..commands {
-            black_box(machine.is_heavy(black_box(&entry), usize::MAX));
-        }
-        start.elapsed()
-    };
-    // Another process may interrupt a try.
-    assert!((0..3).any(|_| time_of(1) < 6 * time_of(32)), "{}", line_of(1));
-}
-
-#[test]
-fn estimate_of_many_streams_and_options_takes_linear_time() {
-    let mut single = Single::new();
-    assert_eq!(single.line("XGROUP CREATE k g 0 MKSTREAM"), "+OK");
-    for name in ["XREAD", "XREADGROUP GROUP g c"] {
-        assert_linear_estimate(&single.machine, |keys| {
-            let options = " COUNT 1".repeat(keys);
-            format!("{name}{options} STREAMS{}{}", " k".repeat(keys), " 0".repeat(keys))
-        });
-    }
-}
-
-#[test]
-fn estimate_of_many_json_paths_takes_linear_time() {
-    let mut single = Single::new();
-    assert_eq!(single.line(&format!("JSON.SET k $ [{}1]", "1,".repeat(50_000))), "+OK");
-    assert_linear_estimate(&single.machine, |keys| format!("JSON.MSET{}", " k $ 1".repeat(keys)));
 }

@@ -25,11 +25,14 @@ pub struct ApplyBudget {
     bytes_left: usize,
     /// The shard whose backlog is applied next.
     next_backlog: ShardId,
+    /// The shards whose job has applied an entry in this turn. They apply no further one, which
+    /// could take the table away again before the turn has served their reads.
+    resting: SmallVec<ShardId, 4>,
 }
 
 impl Default for ApplyBudget {
     fn default() -> Self {
-        Self { bytes_left: APPLIED_PER_TURN, next_backlog: ShardId(0) }
+        Self { bytes_left: APPLIED_PER_TURN, next_backlog: ShardId(0), resting: SmallVec::new() }
     }
 }
 
@@ -37,6 +40,12 @@ impl ApplyBudget {
     /// Restores the whole budget, once in each turn.
     pub fn renew(&mut self) {
         self.bytes_left = APPLIED_PER_TURN;
+        self.resting.clear();
+    }
+
+    /// Lets a shard apply nothing more in this turn.
+    pub(super) fn rest(&mut self, shard: ShardId) {
+        self.resting.push(shard);
     }
 
     /// Applies a replica's newly committed entries, as far as the budget lasts. Returns the last
@@ -49,6 +58,9 @@ impl ApplyBudget {
         replica: &mut Replica,
         replies: &mut Replies,
     ) -> Result<Option<Index>, Failure> {
+        if self.resting.contains(&replica.shard) {
+            return Ok(None);
+        }
         replica.apply_some(facts, io, &mut self.bytes_left, replies)
     }
 
@@ -61,6 +73,7 @@ impl ApplyBudget {
     pub(super) fn backlog_order(&self, replicas: &Replicas) -> SmallVec<ShardId, 16> {
         let behind = replicas.values().filter(|replica| replica.has_backlog());
         let mut shards: SmallVec<ShardId, 16> = behind.map(|replica| replica.shard).collect();
+        shards.retain(|shard| !self.resting.contains(shard));
         let first = shards.partition_point(|shard| *shard < self.next_backlog);
         shards.rotate_left(first);
         shards

@@ -186,8 +186,6 @@ pub struct Replica {
     /// A follower applies no entry before this time. Each write makes an unfinished snapshot keep
     /// the old value, and those values have filled their share of the memory budget (P35).
     pub deferred_until: Option<Time>,
-    /// The next entry, if it is too heavy for the event loop and waits for a job.
-    heavy_entry: Option<Entry>,
     /// Whether the search indexes have more work than the event loop may do.
     needs_index_job: bool,
     /// Whether the table may lack indexes that the shard's other replicas have, since it is new or
@@ -257,7 +255,6 @@ impl Replica {
             next_attempt: Backoff::default(),
             queue: VecDeque::new(),
             deferred_until: None,
-            heavy_entry: None,
             needs_index_job: false,
             is_recovering_indexes: shard != META,
             answers: Answers::default(),
@@ -467,10 +464,7 @@ impl Replica {
 
     /// Returns the replica's tables, cleared, to be freed in slices.
     pub(crate) fn into_tables(mut self) -> Vec<Machine> {
-        if let State::Serving(mut machine) = self.state {
-            machine.clear();
-            self.former.push(*machine);
-        }
+        self.former.extend(self.state.into_garbage());
         self.former
     }
 
@@ -539,8 +533,8 @@ impl Replica {
         index <= self.applied && !self.raft.lacks_state()
     }
 
-    /// Whether committed entries wait that could be applied now. An entry must not overtake a heavy
-    /// entry, nor change the table under a read that waits for its job or at a barrier.
+    /// Whether committed entries wait that could be applied now. An entry must not change the table
+    /// under a read that waits for its job or at a barrier.
     pub(crate) fn has_backlog(&self) -> bool {
         !self.queue.is_empty()
             && self.deferred_until.is_none()
@@ -551,10 +545,7 @@ impl Replica {
 
     /// Whether committed entries wait that need no other node to be applied.
     fn has_unapplied(&self) -> bool {
-        !self.queue.is_empty()
-            || self.heavy_entry.is_some()
-            || self.is_offloaded()
-            || self.raft.has_backlog()
+        !self.queue.is_empty() || self.is_offloaded() || self.raft.has_backlog()
     }
 
     /// Begins to replace the table with the snapshot `meta`, which is durable here. A leader first
@@ -599,17 +590,13 @@ impl Replica {
         self.former_lookups = self.lookups();
         let former =
             std::mem::replace(&mut self.state, loading(self.hash_seed, bytes_before, meta));
-        if let State::Serving(mut machine) = former {
-            // Free the old table while the new one loads: memory may not suffice for both.
-            machine.clear();
-            self.former.push(*machine);
-        }
+        // Free the old table while the new one loads: memory may not suffice for both.
+        self.former.extend(former.into_garbage());
     }
 
     /// Forgets all that refers to the table, whose successor begins at a snapshot with this index.
     fn forget_entries(&mut self, snapshot: Index) {
         self.queue.clear();
-        self.heavy_entry = None;
         self.applied = snapshot;
         self.publishes_since = None;
         self.cut = None;

@@ -10,7 +10,7 @@
 use std::ops::Range;
 
 use flotilla_kv::entry::Origin;
-use flotilla_kv::execute::take_work;
+use flotilla_kv::execute::take_spent;
 use flotilla_kv::rare::Limit;
 use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_shard::ShardId;
@@ -32,9 +32,9 @@ const EXAMINED_ELEMENT_BYTES: usize = 16;
 /// short replies, as of paths in a long document, could hold the event loop for seconds.
 #[inline]
 pub fn count_work<T>(work: &mut usize, read: impl FnOnce() -> T) -> T {
-    take_work();
+    take_spent();
     let outcome = read();
-    *work += take_work() as usize * EXAMINED_ELEMENT_BYTES;
+    *work += take_spent() * EXAMINED_ELEMENT_BYTES;
     outcome
 }
 

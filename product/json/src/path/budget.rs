@@ -11,7 +11,7 @@
 //! | both together | the caller's own, from [`Budget::at_most`] |
 
 use crate::limits::{PASSES_MAX, PATTERN_WORK_BYTES_MAX, WORK_BYTES_MAX};
-use crate::{Error, MATCHES_MAX, PATH_BYTES_MAX};
+use crate::{Error, MATCHES_MAX};
 
 /// The work that even the shortest document allows: that of a document of 2 KiB.
 const WORK_BYTES_MIN: usize = PASSES_MAX * (2 << 10);
@@ -54,28 +54,6 @@ impl Budget {
             matches_max: len.max(MATCHES_MAX).min(matches_max),
             ..Self::for_bytes(len)
         }
-    }
-
-    /// Estimates the work of a path on a text of this length, without parsing the path. A sign
-    /// inside a quoted name only raises the estimate.
-    pub fn estimate(path: &[u8], len: usize) -> usize {
-        let path = &path[..path.len().min(PATH_BYTES_MAX)];
-        let limit = Self::for_bytes(len).limit;
-        if path.windows(2).any(|pair| pair == b"=~") {
-            return limit + PATTERN_WORK_BYTES_MAX;
-        }
-        // Only these steps select a byte more than once.
-        if path.contains(&b',') || path.windows(2).any(|pair| pair == b"..") {
-            return limit;
-        }
-        let passes = match path.iter().position(|&byte| byte == b'?') {
-            // A filter reads its operands for each value, and an operand from `$` has any length.
-            Some(filter) if path[filter..].contains(&b'$') => return limit,
-            Some(_) => path.len(),
-            // Each step reads the text at most once.
-            None => path.iter().filter(|byte| b".[".contains(byte)).count(),
-        };
-        len.saturating_mul(passes).min(limit)
     }
 
     /// Lowers the limit on all work together, that of regular expressions included.

@@ -122,6 +122,10 @@ pub enum Role {
     Move,
     /// May write its second key in another database.
     Copy,
+    /// Carries a serialized value.
+    Restore,
+    /// Goes through all keys of the shard: `KEYS`.
+    ListKeys,
     /// Moves an element between the ends of two lists that its arguments name.
     ListMove,
     /// Moves an element from the right end of a list to the left end of another.

@@ -16,8 +16,7 @@
 use super::transactions::{two_phase, watch};
 use super::{NODE, READ, functions, generic, metadata, stream};
 use crate::command::{
-    Category, Combine, Cost, Family, Flag, FlotillaVerb, KeyFlag, Local, Merge, Role, Route, Run,
-    Spec,
+    Category, Combine, Family, Flag, FlotillaVerb, KeyFlag, Local, Merge, Role, Route, Run, Spec,
 };
 use crate::scripts::eval;
 
@@ -124,7 +123,6 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the length of the value",
         difference: "Not in Redis.",
-        cost: Cost::Values,
         run: Run::Read(generic::digest),
         ..READ
     },
@@ -146,7 +144,6 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         syntax: "W|R sha1 text function numkeys [key ...] [arg ...]",
         complexity: "That of the script",
         difference: "Not in Redis. Nodes ask shards to run this command for `EVAL` and `FCALL`.",
-        cost: Cost::Script,
         options_level: Some(crate::scripts::level_of_call),
         run: Run::Write(eval),
         role: Role::RunScript,

@@ -28,7 +28,7 @@ use flotilla_resp::encode;
 use super::generic::whole;
 use super::transactions::two_phase;
 use super::{NODE, backlog, feeds, metadata, search};
-use crate::command::{Combine, Cost, Flag, Merge, Role, Route, Run, Spec, find};
+use crate::command::{Combine, Flag, Merge, Role, Route, Run, Spec, find};
 use crate::execute::{Failure, compound, home_call, lending, read_batch};
 use crate::internal::Internal;
 use crate::publications;
@@ -42,7 +42,6 @@ const COMPOUND: Spec = Spec {
     last_key: -1,
     key_step: 2,
     level: 2,
-    cost: Cost::Values,
     has_long_reply: Some(compound::has_long_reply),
     ..NODE
 };
@@ -80,7 +79,6 @@ const COMPUTE: Spec = Spec {
     route: Route::Meta,
     role: Role::Compute,
     level: 2,
-    cost: Cost::Script,
     has_long_reply: Some(|_| true),
     run: Run::Write(home_call::refuse),
     ..NODE
@@ -92,7 +90,6 @@ const DELIVER: Spec = Spec {
     name: "flotilla|deliver",
     arity: 6,
     role: Role::Plain,
-    cost: Cost::Payload,
     has_long_reply: None,
     run: Run::Write(two_phase::done),
     ..COMPUTE
@@ -208,7 +205,7 @@ const KEYS_IN: Spec = Spec {
     name: "flotilla|keys_in",
     arity: 4,
     route: Route::EveryShard(Merge::Combine(Combine::Concat)),
-    cost: Cost::Shard,
+    role: Role::ListKeys,
     run: Run::Read(whole::keys_in),
     ..RANDOMKEY_IN
 };
@@ -226,7 +223,6 @@ const SEARCH: Spec = Spec {
     route: Route::EveryShard(Merge::Combine(Combine::Concat)),
     role: Role::Search,
     level: 4,
-    cost: Cost::Page,
     run: Run::Read(|_, _| Err(Failure::NotExecutableHere)),
     ..NODE
 };
@@ -268,7 +264,6 @@ const DROP_WITH_KEYS: Spec = Spec {
 const DELETE_DOCUMENTS: Spec = Spec {
     name: "flotilla|delete_documents",
     arity: -3,
-    cost: Cost::Shard,
     run: Run::Write(search::delete_documents),
     ..DROP_WITH_KEYS
 };

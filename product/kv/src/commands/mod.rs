@@ -26,8 +26,9 @@
 //!   which opens at a feature level.
 //! - A function that fails has changed nothing, so all checks precede the first change. The caller
 //!   replaces a partly written reply with the error.
-//! - A function counts long work in elements. The limits on work and on the reply's length are in
-//!   `execute/work.rs`.
+//! - Before its first change, a function reserves the work and the memory that grow with the data
+//!   (`execute/event_loop.rs`, `execute/memory.rs`). The limits on work and on the reply's length
+//!   are in `execute/work.rs`.
 
 #![expect(
     clippy::unnecessary_wraps,
@@ -65,11 +66,9 @@ mod sorted_set;
 
 use crate::args::Args;
 use crate::command::{
-    Combine, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Role,
-    Route, Run, Shipping, Spec, Timeout,
+    Combine, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Role, Route,
+    Run, Shipping, Spec, Timeout,
 };
-use crate::parse::parse_i64;
-use crate::values::Value;
 
 /// The rows of each family, in the order of the documentation.
 pub(crate) static FAMILIES: [&[Spec]; 21] = [
@@ -108,8 +107,6 @@ pub(crate) const NODE: Spec = Spec {
     passwords: Passwords::None,
     events: Events::None,
     effect: Effect::Command,
-    work_by_options: None,
-    bytes_in_match: None,
     key_flags_by_options: None,
     first_key: 0,
     last_key: 0,
@@ -127,7 +124,6 @@ pub(crate) const NODE: Spec = Spec {
     level: 0,
     options_level: None,
     complexity: "O(1)",
-    cost: Cost::Arguments,
     has_long_reply: None,
     padding: None,
     shipping: Shipping::Never,
@@ -182,13 +178,4 @@ const WRITE_MANY: Spec = Spec {
 /// Whether an argument from this index on is this word, in any case.
 fn has_word(args: Args<'_>, from: usize, word: &str) -> bool {
     args.iter().skip(from).any(|it| it.eq_ignore_ascii_case(word.as_bytes()))
-}
-
-/// Estimates the work of a command that returns a page of a collection: at most its `COUNT`. The
-/// largest integer from argument 3 on stands for that count, so the options need no parsing.
-/// Returns `None` for a small value, and without such an integer.
-fn page_work(args: Args<'_>, value: Value<'_>) -> Option<usize> {
-    let Value::Large(large) = value else { return None };
-    let count = args.iter().skip(3).filter_map(parse_i64).max()?;
-    Some(large.len().min(usize::try_from(count).ok()?))
 }

@@ -14,10 +14,10 @@ use flotilla_json::Stored;
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
+use super::event_loop::spent;
 use super::ownership::WritableKeys;
 use super::random::Random;
-use super::work::recorded_work;
-use super::{Failure, record_work, reply_max};
+use super::{Failure, record_work, reply_max, reserve_work};
 use crate::args::Args;
 use crate::command::Spec;
 use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
@@ -32,6 +32,9 @@ use crate::values::{
     self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, StringTree,
     Value,
 };
+
+/// The work of purging an expired field, which leaves three trees.
+const PURGED_FIELD_ELEMENTS: usize = 8;
 
 /// The context of a read command.
 pub(crate) struct ReadCall<'a> {
@@ -293,9 +296,10 @@ impl<'a> WriteCall<'a> {
     ) -> Result<R, Failure> {
         let now_ms = self.scope.now_ms;
         self.edit(key, |hash: &mut HashEdit| {
+            reserve_work(hash.expired_len(now_ms) * PURGED_FIELD_ELEMENTS)?;
             hash.purge(now_ms, usize::MAX);
-            edit(hash)
-        })
+            Ok(edit(hash))
+        })?
     }
 
     /// Stores a collection at a key, replacing any value. An empty collection only removes the key.
@@ -311,7 +315,7 @@ impl<'a> WriteCall<'a> {
             }
             Form::Tree(tree) => {
                 // The result may share most entries with an operand, and then has cost little work.
-                self.state.keyspace.set_built(at, key, tree.into(), None, recorded_work());
+                self.state.keyspace.set_built(at, key, tree.into(), None, spent());
             }
         }
     }

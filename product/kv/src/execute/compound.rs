@@ -18,9 +18,9 @@ use super::{
     Failure, ReadCall, WriteCall, admit, check_lowered_limit, finish_reply, may_have_long_reply,
     run_read,
 };
-use super::{full_reply_max, memory};
+use super::{full_reply_max, memory, require_job};
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Cost, Role, Route, Run, Spec, entry_of};
+use crate::command::{Role, Route, Run, Spec, entry_of};
 use crate::hashing::hash_words;
 use crate::internal::Internal;
 use crate::parse::parse_i64;
@@ -30,8 +30,7 @@ use crate::scope::Scope;
 /// database, or carries a serialized value.
 pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
     let is_plain = spec.route == Route::Keyed
-        && spec.cost != Cost::Payload
-        && spec.role != Role::Move
+        && !matches!(spec.role, Role::Restore | Role::Move)
         && !spec.reads_pattern_keys(args);
     if is_plain { spec.only_key(args) } else { None }
 }
@@ -78,6 +77,8 @@ pub(crate) fn has_long_reply(compound: Args<'_>) -> bool {
 
 /// `FLOTILLA pack key command [key command ...]`
 pub(crate) fn write(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    // A later command could not pause, since the earlier ones have changed keys.
+    require_job()?;
     let scope = call.scope;
     run_each(call.args, out, |slot, args, reply| {
         call.state.write(&Scope { slot: Some(slot), ..*scope }, args, reply);

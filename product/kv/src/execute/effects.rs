@@ -26,6 +26,8 @@ use flotilla_resp::{Value as Reply, parse_value};
 use flotilla_shard::slot_of;
 use smallvec::SmallVec;
 
+use super::Failure;
+use super::event_loop::{FRESH_BYTES_PER_ELEMENT, check_step, is_paused};
 use crate::args::Args;
 use crate::command::{Effect, Event, Events, Role, Spec, stream_reads};
 use crate::commands::stream::trims_oldest_only;
@@ -93,6 +95,22 @@ struct KeyEffects<'a> {
     key: &'a NamedKey<'a>,
     now_ms: u64,
     level: u8,
+}
+
+/// Reserves the work of a write's effects. Readers may get the whole document after a JSON write.
+pub(super) fn reserve(
+    keyspace: &Keyspace,
+    spec: &Spec,
+    args: Args<'_>,
+    now_ms: u64,
+) -> Result<(), Failure> {
+    if spec.effect != Effect::JsonSets || !keyspace.has_readers() {
+        return Ok(());
+    }
+    let keys = spec.keys(args).into_iter().flatten();
+    let find = |(_, key)| keyspace.find(keyspace.table(slot_of(key), args.database()), key, now_ms);
+    let bytes: u64 = keys.filter_map(find).map(|entry| entry.value.bytes()).sum();
+    check_step(bytes as usize / FRESH_BYTES_PER_ELEMENT)
 }
 
 impl<'a> Recording<'a> {
@@ -193,6 +211,10 @@ impl<'a> Recording<'a> {
         // The command has recorded nothing itself, so each changed key needs its whole value.
         if std::mem::take(&mut feeds.awaits_json_sets) {
             self.shortcut = None;
+        }
+        // The job records the command anew.
+        if is_paused() {
+            return feeds.truncate(self.start);
         }
         if matches!(self.spec.events, Events::Transfer(_)) {
             // The push to the destination is recorded before the pop from the source. If both are

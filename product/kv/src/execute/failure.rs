@@ -86,6 +86,12 @@ impl Failure {
         reply.drain(1..reply.len() - 2).collect()
     }
 
+    /// Whether the command has reached a limit that a lowered limit or the event loop reduces.
+    #[inline]
+    pub(crate) fn is_of_work(&self) -> bool {
+        matches!(self, Self::TooMuchWork | Self::ReplyTooLong)
+    }
+
     /// Whether the command has reached a limit, which also ends a script.
     pub(crate) fn is_of_limit(&self) -> bool {
         matches!(

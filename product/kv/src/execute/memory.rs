@@ -14,6 +14,7 @@
 use std::cell::Cell;
 
 use super::Failure;
+use super::event_loop::{FRESH_BYTES_PER_ELEMENT, check_step, reserve_work};
 use super::work::{check_lowered_limit, full_reply_max, reply_max};
 use crate::level::{Gate, is_gate_open};
 
@@ -24,8 +25,8 @@ pub const NEEDS_MEMORY: &str = "OOM the request needs more memory than a node ha
 /// The reply to a read exists in its shard, in a packet, and in its client's buffer.
 pub const READ_REPLY_COPIES: usize = 3;
 
-/// Filling this many bytes of fresh memory takes as long as the work on one element.
-const FRESH_BYTES_PER_ELEMENT: usize = 256;
+/// A reply up to this length needs no reservation.
+const SHORT_REPLY_BYTES_MAX: usize = 1 << 10;
 
 /// The first capacity of a vector that grows by [`push`].
 const CAPACITY_MIN: usize = 16;
@@ -63,12 +64,18 @@ pub(super) fn within<T>(bytes: usize, copies: usize, run: impl FnOnce() -> T) ->
     (result, bytes_left())
 }
 
-/// Takes memory for a value or for scratch space, or fails.
+/// Takes memory for a value or for scratch space, and the work of filling that memory, or fails.
 pub(crate) fn reserve(bytes: usize) -> Result<(), Failure> {
-    // The event loop leaves such a command to a job.
+    reserve_work(bytes / FRESH_BYTES_PER_ELEMENT)?;
     if is_gate_open(Gate::MeteredMemory) {
         check_lowered_limit(bytes / FRESH_BYTES_PER_ELEMENT)?;
     }
+    reserve_shared(bytes)
+}
+
+/// Like [`reserve`], for a copy that shares its tree and so takes no work. The copy counts in full,
+/// since any later write may copy a part of the tree.
+pub(crate) fn reserve_shared(bytes: usize) -> Result<(), Failure> {
     let left = LEFT.get();
     if left.bytes == usize::MAX {
         return Ok(());
@@ -78,9 +85,15 @@ pub(crate) fn reserve(bytes: usize) -> Result<(), Failure> {
     if bytes > left.bytes { Err(Failure::NeedsMemory) } else { Ok(()) }
 }
 
-/// Fails unless the copies of a reply of this length fit into the memory.
+/// Fails unless the copies of a reply of this length fit into the memory, and into the limit on work.
 #[inline]
 pub(crate) fn reserve_reply(bytes: usize) -> Result<(), Failure> {
+    if bytes <= SHORT_REPLY_BYTES_MAX { Ok(()) } else { reserve_long_reply(bytes) }
+}
+
+#[inline(never)]
+fn reserve_long_reply(bytes: usize) -> Result<(), Failure> {
+    check_step(bytes / FRESH_BYTES_PER_ELEMENT)?;
     if bytes > reply_bytes_left() { Err(Failure::NeedsMemory) } else { Ok(()) }
 }
 

@@ -12,7 +12,8 @@
 //! | a script's heap, and the arguments and the reply of its running command | `scripts/run.rs` |
 //!
 //! A lone command fails before its first change. The machine rolls back any other request that
-//! has exceeded its limit (`machine/metered.rs`).
+//! has exceeded its limit (`machine/metered.rs`). A request stops in the same way at the limit on
+//! the work of the [event loop](super::event_loop), and its entry then pauses.
 //!
 //! Invariant: a verdict depends only on the entry and on replicated state, so all replicas agree.
 
@@ -23,9 +24,9 @@ use self::changes::Changes;
 pub(crate) use self::changes::UNDONE_KEY_BYTES;
 pub(crate) use self::needs::MemoryNeeds;
 pub use self::needs::MemoryWait;
-use super::{Failure, compound, memory};
+use super::{Failure, compound, is_paused, memory};
 use crate::args::Args;
-use crate::command::{Cost, Flag, Role, Run, Spec, entry_of};
+use crate::command::{Events, Family, Flag, Role, Run, Spec, entry_of};
 use crate::entry::Grant;
 use crate::rare::Limit;
 use crate::scope::Scope;
@@ -59,7 +60,7 @@ pub(crate) struct Meter {
     /// `None` sets no limit.
     grant: Option<Grant>,
     /// The memory that the entry's earlier requests hold outside the table.
-    held_bytes: u64,
+    pub(crate) held_bytes: u64,
     request: Option<Request>,
 }
 
@@ -81,7 +82,8 @@ struct Request {
 pub(crate) enum Verdict {
     /// The request is within its limit.
     Fits,
-    /// The request must change nothing, and run again under a final grant.
+    /// The request must change nothing, and run again: in a job if its entry has paused, and
+    /// otherwise under a final grant.
     Waits,
     /// The request must change nothing, and gets `OOM`.
     Refused,
@@ -105,9 +107,10 @@ impl Meter {
         self.request.is_some()
     }
 
-    /// Whether the running request has exceeded its limit.
+    /// Whether the running request has exceeded its memory, or its entry has paused.
+    #[inline]
     pub(crate) fn is_exceeded(&self) -> bool {
-        self.request.as_ref().is_some_and(|request| request.is_exceeded)
+        is_paused() || self.request.as_ref().is_some_and(|request| request.is_exceeded)
     }
 
     /// Fails the running request, whose script has reached [`Meter::script_bytes_max`].
@@ -150,11 +153,6 @@ impl Meter {
     /// The bytes by which the running request has grown the table.
     pub(crate) fn growth_bytes(&self) -> u64 {
         self.request.as_ref().map_or(0, Request::growth_bytes)
-    }
-
-    /// Keeps memory from the entry's later requests, as for the commit of a prepared transaction.
-    pub(crate) fn hold(&mut self, bytes: u64) {
-        self.held_bytes += bytes;
     }
 }
 
@@ -232,7 +230,11 @@ impl ShardState {
     /// verdict is `Fits`.
     pub(crate) fn end_request(&mut self) -> Verdict {
         let meter = &mut self.context.meter;
-        let Some(request) = meter.request.take() else { return Verdict::Fits };
+        let request = meter.request.take();
+        if is_paused() {
+            return Verdict::Waits;
+        }
+        let Some(request) = request else { return Verdict::Fits };
         // Each request frees as much as it may have left behind, so old versions can't pile up.
         if let Some(changes) = &request.changes {
             self.keyspace.free((changes.bytes() / BYTES_PER_FREEING_STEP) as usize);
@@ -262,12 +264,12 @@ impl ShardState {
         let is_metered = self.context.meter.is_on() && args.plain_set().is_none();
         let spec = if is_metered { entry_of(args) } else { None };
         let Some(spec) = spec.filter(|spec| needs_memory_as(spec, args)) else {
-            self.write_slowly(scope, args, hash, out);
-            return Verdict::Fits;
+            let is_done = self.try_write_slowly(scope, args, hash, out);
+            return if is_done { Verdict::Fits } else { Verdict::Waits };
         };
         if spec.role != Role::Pack {
             self.begin(args.bytes().len(), None);
-            self.write_slowly(scope, args, hash, out);
+            self.try_write_slowly(scope, args, hash, out);
             return self.end_request();
         }
         let start = out.len();
@@ -365,8 +367,8 @@ fn needs_memory_as(spec: &Spec, args: Args<'_>) -> bool {
     if spec.role == Role::Pack {
         return compound::commands(args).flatten().any(|(_, args)| may_need_memory(args));
     }
-    let builds =
-        spec.padding.is_some() || (spec.cost != Cost::Arguments && spec.has(Flag::DenyOom));
+    let has_result = spec.family == Family::Json || matches!(spec.events, Events::Destination(..));
+    let builds = spec.padding.is_some() || (has_result && spec.has(Flag::DenyOom));
     let by_default = || matches!(spec.run, Run::Read(_)) || spec.pops();
     let has_long_reply = || spec.has_long_reply.map_or_else(by_default, |is_long| is_long(args));
     (builds || has_long_reply()) && !spec.is_own()

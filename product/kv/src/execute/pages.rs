@@ -10,7 +10,7 @@
 
 use super::number::integer;
 use super::options::Keyword;
-use super::{Failure, MAX_REPLY_BYTES, check_lowered_limit, reply_max};
+use super::{Failure, MAX_REPLY_BYTES, check_lowered_limit, reply_max, spend};
 use crate::args::ArgsIter;
 use crate::commands::generic::whole::cursor;
 use crate::keyspace::COUNT_MAX;
@@ -167,6 +167,7 @@ impl MemberPage {
                     break;
                 }
                 self.size.check(number)?;
+                spend(1);
                 last = Some(prefix);
                 bytes = visitor(entry);
                 if bytes > reply_max() {

@@ -28,6 +28,8 @@
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
+use super::event_loop::without_limit;
+use super::with_limit;
 use super::{Failure, ReadCall, compound};
 use crate::args::{Args, ArgsBuf};
 use crate::internal::Internal;
@@ -156,5 +158,6 @@ fn read(
     let view = ShardView { keyspace, metadata, context, lock_queue };
     let scope = Scope { slot: Some(part[0].slot), ..*call.scope };
     let elements_max = (part.len() * KEY_ELEMENTS_MAX).min(PART_ELEMENTS_MAX);
-    Ok(view.try_read(&scope, args, elements_max, out))
+    // The reply shows which parts are too heavy, so the limit of the event loop must play no part.
+    Ok(without_limit(|| with_limit(elements_max, || view.try_read(&scope, args, out))))
 }

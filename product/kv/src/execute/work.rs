@@ -1,24 +1,24 @@
 //! Counts and limits the work of commands (P15).
 //!
-//! A command that would exceed a limit fails before it changes anything. A host may first try a
-//! read under lower limits ([`try_within`]), and repeat the read off its event loop if they are too
-//! low. Commands from the log always run under the full limits of their entry's feature level, so
-//! all replicas agree.
+//! A command that would exceed a limit fails before it changes anything. The limits follow the
+//! entry's feature level, so all replicas agree. The work that this file records counts against the
+//! budget of a script, and so must not change within a level. It also counts against the limit of
+//! the [event loop](super::event_loop), on which no reply depends.
 //!
 //! The limits and the counter are thread-local, and not fields of the entry's context: reads share
 //! a machine between threads, and each thread needs its own. They are also used deep inside
 //! parsers, iterators and reply writers, which would all need one more parameter. No value outlives
 //! its use: a command selects its limits first, and a script resets the counter before each call.
 //!
-//! The limits count elements of collections. A *lowered limit* is the lower one of a first try on
-//! the event loop. Short scripts have one too: the machine undoes a script that exceeds it, on
-//! every replica alike. [`charge`] keeps a separate sum, which no reply depends on.
+//! The limits count elements of collections. A short script has a *lowered limit*: the machine
+//! undoes a script that exceeds it, on every replica alike. [`charge`] keeps a separate sum, which
+//! no reply depends on.
 
 use std::cell::Cell;
 
 use flotilla_json::{BYTES_MAX, FLAT_BYTES_MAX};
 
-use super::{Failure, MAX_REPLY_BYTES, NEEDS_MEMORY, READ_REPLY_COPIES, memory};
+use super::{Failure, MAX_REPLY_BYTES, NEEDS_MEMORY, READ_REPLY_COPIES, event_loop, memory};
 use crate::level::{Gate, is_gate_open};
 use crate::limits::{
     LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_VALUE_BYTES,
@@ -30,7 +30,7 @@ pub(crate) use crate::values::string::BYTES_PER_ELEMENT;
 pub const ELEMENT_BYTES: usize = 5;
 
 /// Under a lowered limit, a reply may have this many bytes for each element allowed.
-const REPLY_BYTES_PER_ELEMENT: usize = 100;
+pub(super) const REPLY_BYTES_PER_ELEMENT: usize = 100;
 
 /// The work of one byte of an entry or of a reply, in the units of [`charge`].
 pub const WORK_PER_BYTE: u64 = 8;
@@ -42,23 +42,13 @@ thread_local! {
     static WORK: Cell<u64> = const { Cell::new(0) };
     /// The limit on a reply from the level of large values on.
     static REPLY_LIMIT: Cell<usize> = const { Cell::new(LARGE_WRITE_BYTES_MAX) };
-    /// The lowered limit on elements, within [`try_within`].
+    /// The lowered limit on elements, within [`with_limit`].
     static LOWERED_LIMIT: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
 /// Whether the running command has the limit [`WORK_MAX`], unless a lowered limit applies.
 pub(crate) fn has_large_limit() -> bool {
     is_gate_open(Gate::LongCommands)
-}
-
-/// Runs a read with its work limited to `elements`. Returns `None` if the read exceeds that limit.
-#[inline]
-pub(crate) fn try_within(
-    elements: usize,
-    read: impl FnOnce() -> Result<(), Failure>,
-) -> Option<Result<(), Failure>> {
-    let done = with_limit(elements, read);
-    (!matches!(done, Err(Failure::TooMuchWork | Failure::ReplyTooLong))).then_some(done)
 }
 
 /// Runs a command with its work limited to `elements`. Calls don't nest: no lowered limit applies
@@ -71,20 +61,26 @@ pub(crate) fn with_limit<T>(elements: usize, run: impl FnOnce() -> T) -> T {
     done
 }
 
-/// The number of elements that the running command may process.
+/// The number of elements that the running command may process. A command that needs more fails.
 pub(crate) fn work_max() -> usize {
+    replicated_work_max().min(event_loop::limit())
+}
+
+/// The same without the limit of the event loop, for a choice that all replicas must make alike.
+pub(crate) fn replicated_work_max() -> usize {
     LOWERED_LIMIT.get().min(if has_large_limit() { WORK_MAX } else { SMALL_WORK_MAX })
 }
 
-/// The lowered limit on elements; `usize::MAX` if there is none.
+/// The lowered limit or that of the event loop, in elements; `usize::MAX` if there is none.
+#[inline]
 pub(crate) fn lowered_limit() -> usize {
-    LOWERED_LIMIT.get()
+    LOWERED_LIMIT.get().min(event_loop::limit())
 }
 
 /// The length in bytes that the reply of the running command may have.
 #[inline]
 pub(crate) fn reply_max() -> usize {
-    let lowered = LOWERED_LIMIT.get().saturating_mul(REPLY_BYTES_PER_ELEMENT);
+    let lowered = lowered_limit().saturating_mul(REPLY_BYTES_PER_ELEMENT);
     lowered.min(full_reply_max()).min(memory::reply_bytes_left())
 }
 
@@ -134,15 +130,11 @@ pub fn reply_too_long(bytes_max: usize) -> Vec<u8> {
     format!("-ERR the reply would be longer than {mib} MiB: ask for fewer keys at once\r\n").into()
 }
 
-/// Counts elements that a command examines, beyond those in its reply.
+/// Counts elements that a command examines, beyond those in its reply. The command has checked or
+/// bounded that work.
 pub(crate) fn record_work(elements: usize) {
     WORK.set(WORK.get() + elements as u64);
-}
-
-/// The examined elements since the last [`take_work`], which include those of the running command.
-/// Replicas may differ in this number, so no reply or state may depend on it.
-pub(super) fn recorded_work() -> usize {
-    WORK.get() as usize
+    event_loop::spend(elements);
 }
 
 /// Like [`record_work`], for work that older entries did not count: their scripts must reach their
@@ -150,12 +142,14 @@ pub(super) fn recorded_work() -> usize {
 pub(crate) fn record_scan(elements: usize) {
     if is_gate_open(Gate::CountedScans) {
         record_work(elements);
+    } else {
+        event_loop::spend(elements);
     }
 }
 
-/// Returns and resets the number of elements that commands have examined on this thread.
+/// Returns and resets the number of elements that count against the budget of a script.
 #[inline]
-pub fn take_work() -> u64 {
+pub(crate) fn take_work() -> u64 {
     WORK.take()
 }
 
@@ -171,9 +165,10 @@ pub fn charged() -> u64 {
     CHARGED.get()
 }
 
-/// Counts the work, and fails if `elements` exceeds [`work_max`].
+/// Counts and reserves work, and fails if `elements` exceeds [`work_max`].
 pub(crate) fn check_work(elements: usize) -> Result<(), Failure> {
-    record_work(elements);
+    WORK.set(WORK.get() + elements as u64);
+    event_loop::reserve_work(elements)?;
     if elements > work_max() { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 
@@ -184,14 +179,19 @@ pub(crate) fn check_geo_work(examined: usize) -> Result<(), Failure> {
     if examined > work_max() { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 
-/// Fails if a lowered limit is below `elements`. For reads that have a full limit of their own.
+/// Fails if [`lowered_limit`] is below `elements`. For reads that have a full limit of their own.
 pub(crate) fn check_lowered_limit(elements: usize) -> Result<(), Failure> {
+    event_loop::check_step(elements)?;
     if elements > LOWERED_LIMIT.get() { Err(Failure::TooMuchWork) } else { Ok(()) }
 }
 
 /// Like [`check_lowered_limit`], before work that [`record_scan`] counts.
 pub(crate) fn check_scan(elements: usize) -> Result<(), Failure> {
-    if is_gate_open(Gate::CountedScans) { check_lowered_limit(elements) } else { Ok(()) }
+    if is_gate_open(Gate::CountedScans) {
+        check_lowered_limit(elements)
+    } else {
+        event_loop::check_step(elements)
+    }
 }
 
 #[cfg(test)]
@@ -234,7 +234,7 @@ mod tests {
         let mut state = ShardState::new(1);
         state.set_level(flotilla_shard::FEATURE_LEVEL);
         let mut leaves_garbage = |line: &str| {
-            take_work();
+            event_loop::take_spent();
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             assert!(answer(&mut state, &words).starts_with(':'));
             state.keyspace.has_garbage()

@@ -137,7 +137,6 @@ impl Machine {
     /// Creates and drops indexes until the replica has those of the catalog, under these rules.
     /// Builds pause unless the node `has_room`.
     pub fn follow_catalog(&mut self, catalog: &Catalog, rules: Rules, has_room: bool) {
-        self.has_had_indexes = true;
         let indexes = self.indexes.get_or_insert_default();
         indexes.room.may_build = has_room;
         if indexes.rules != rules {

@@ -208,7 +208,6 @@ impl Keyspace {
     /// Moves all keys of `copy` here. `target_of` gives the table for the keys of each source
     /// table.
     fn take_tables(&mut self, mut copy: Self, target_of: fn(&Self, TableId) -> TableId) {
-        self.has_had_large_value |= copy.has_had_large_value;
         let mut from = Slot(0).into();
         while let Some(source) = copy.slots.next_used(from) {
             from = source.next();

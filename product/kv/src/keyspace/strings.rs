@@ -57,9 +57,7 @@ impl Keyspace {
             return tail.len();
         }
         let hash = self.hasher.hash(key);
-        let len = self.change(at, |change| change.append(hash, key, tail));
-        self.note_string(len);
-        len
+        self.change(at, |change| change.append(hash, key, tail))
     }
 
     /// Overwrites part of a flat string in place. Returns `false` and changes nothing if the string

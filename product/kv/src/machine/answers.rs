@@ -132,6 +132,17 @@ impl<'a> AnswerSink<'a> {
         }
     }
 
+    /// The lengths of the outcomes and of the replies, for `rewind`.
+    pub(super) fn mark(&self) -> (usize, usize) {
+        (self.answers.list.len(), self.answers.bytes.len())
+    }
+
+    /// Takes back all that was added after a mark.
+    pub(super) fn rewind(&mut self, (outcomes, bytes): (usize, usize)) {
+        self.answers.list.truncate(outcomes);
+        self.answers.bytes.truncate(bytes);
+    }
+
     /// Tells the origin to resend its unanswered commands in a new epoch.
     pub(super) fn report_closed(&mut self, epoch: u64) {
         if self.is_answered {

@@ -1,6 +1,6 @@
 //! Applies a batch (`Chunk`) of one origin's commands.
 //!
-//! [`Machine::apply_for`] calls this for each batch of an entry, on every replica. A command runs
+//! [`Machine::apply`] calls this for each batch of an entry, on every replica. A command runs
 //! only if it passes these checks:
 //!
 //! 1. The origin's session ([`crate::session`]) admits the batch: the batch is neither from an
@@ -35,6 +35,7 @@
 //! - Only the `sink` knows whether this replica answers the origin, so no state depends on that.
 
 use std::hint::cold_path;
+use std::ops::Range;
 
 use flotilla_resp::encode;
 use flotilla_shard::Slot;
@@ -45,8 +46,10 @@ use super::groups::Group;
 use super::growth::{Excess, GrowthLimit};
 use super::metered::group_needs_memory;
 use super::moves::Moves;
+use super::pause::{InBatch, Place, Step};
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, Room, WHOLE_SHARD};
+use crate::execute::event_loop::reserve_arguments;
 use crate::execute::{self, Verdict};
 use crate::keyspace::{LOOKED_AT, Writer};
 use crate::scope::{Ownership, Scope};
@@ -56,127 +59,73 @@ use crate::state::ShardState;
 /// Minimum number of commands in a batch for which prefetching their keys pays off.
 pub(super) const PREFETCH_MIN: usize = 4;
 
+/// The work of a command with few arguments, in elements.
+pub(super) const COMMAND_ELEMENTS: usize = 3;
+
 /// The reply to a command that was not executed because the session's reply cache is full.
 pub(super) const REPLY_CACHE_FULL: &str = "ERR the command was not executed: replies of 64 MiB to \
     this node's earlier commands are not taken yet; send fewer at once";
 
 impl Machine {
-    /// Applies a batch. `room` limits the memory that the batch may add beyond its payload, and
-    /// `None` sets no limit. Returns the number of its commands, or 0 if the session does not admit
-    /// the batch. That number is equal on all replicas.
+    /// Applies a batch, or its rest if it is `resumed`. `room` limits the memory that the batch may
+    /// add beyond its payload, and `None` sets no limit. Returns the number of its commands, or 0
+    /// if the session does not admit the batch. That number is equal on all replicas. An error is
+    /// the place at which the entry pauses.
     pub(super) fn apply_batch(
         &mut self,
         chunk: &Chunk<'_>,
         room: Option<Room>,
+        resumed: Option<Box<InBatch>>,
         answers_origin: &dyn Fn(Origin) -> bool,
         answers: &mut Answers,
-    ) -> usize {
+    ) -> Result<usize, Place> {
+        reserve_arguments(chunk.count() * COMMAND_ELEMENTS, chunk.bytes().len())
+            .map_err(|_| Place::BeforeBatch)?;
         let head = chunk.head();
-        let is_answered = answers_origin(head.origin);
-        let refused = match self.sessions.admit(&head) {
-            Admission::Void => Outcome::Void,
-            Admission::Refused { min_incarnation } => Outcome::Refused { min_incarnation },
-            Admission::Session(session) => {
-                // A new epoch lists the commands that the origin still waits for. The others must
-                // not run later, after their client has had an error.
-                if head.unsettled.is_some() && self.state.lock_queue().is_some() {
-                    self.state.transactions.lock_queue_mut().remove_abandoned(&head);
-                }
-                let mut execution = Execution {
-                    state: &mut self.state,
-                    ownership: &mut self.ownership,
-                    moves: &mut self.moves,
-                    clock_ms: self.clock_ms,
-                    session,
-                };
-                let mut sink = AnswerSink::new(answers, &head, is_answered);
-                let mut commands = chunk.commands_with_sender();
-                // The outer loop prefetches the keys of the next `LOOKED_AT` commands, and the
-                // inner loop executes these. A group for `execute_joined` restarts the outer loop.
-                // Without this flag, a run of scripts or transactions would prefetch the same keys
-                // again and again.
-                let mut follows_group = false;
-                // Whether the previous command is joined to the next one.
-                let mut is_within_group = false;
-                let reply_bytes_max = execution.state.context.kept_reply_bytes_max;
-                let growth = GrowthLimit::new(execution.state, chunk, room);
-                while commands.len() > 0 {
-                    let prefetches = commands.len() >= PREFETCH_MIN
-                        && execution.state.lock_queue().is_none()
-                        && !std::mem::take(&mut follows_group);
-                    let hashes = prefetches.then(|| {
-                        let next =
-                            commands.clone().map(|(command, _)| (command.slot, command.args));
-                        execution.state.keyspace.prefetch_keys(next)
-                    });
-                    for number in 0..LOOKED_AT {
-                        let Some((command, sender)) = commands.next() else { break };
-                        // The session holds many replies that the origin has not confirmed. If the
-                        // next group may add a long one, the shard skips the rest of the batch, and
-                        // the origin resends that rest in a new epoch.
-                        if execution.session.reply_bytes() >= reply_bytes_max
-                            && !is_within_group
-                            && execution.postpones_rest(command, commands.clone(), &mut sink)
-                        {
-                            return chunk.count();
-                        }
-                        // The batch has used its room. `on_excess` consumes at least one group, so
-                        // `hashes` no longer fits, and the outer loop begins again.
-                        if growth.is_exceeded(execution.state) && !is_within_group {
-                            match execution.on_excess(
-                                growth,
-                                command,
-                                sender,
-                                &mut commands,
-                                &mut sink,
-                            ) {
-                                Excess::Postponed => return chunk.count(),
-                                Excess::Answered => follows_group = true,
-                            }
-                            break;
-                        }
-                        // Scripts and the requests of two-phase commit name the whole shard, and
-                        // may take locks. A transaction that may need memory may need a rollback.
-                        // The call consumes further commands, so `hashes` no longer fits.
-                        if command.slot == WHOLE_SHARD
-                            || execution.state.lock_queue().is_some()
-                            || (command.joined
-                                && !is_within_group
-                                && execution.state.context.meter.is_on()
-                                && group_needs_memory(command, commands.clone()))
-                        {
-                            execution.execute_joined(command, sender, &mut commands, &mut sink);
-                            follows_group = true;
-                            is_within_group = false;
-                            break;
-                        }
-                        // A skipped group consumes further commands too.
-                        if execution.state.context.witness.is_some()
-                            && !is_within_group
-                            && execution.refuses_next(command, &mut commands, &mut sink)
-                        {
-                            follows_group = true;
-                            break;
-                        }
-                        // No key is locked, so a group needs no common check of locks. Its commands
-                        // run one by one, and are atomic since one entry has them all.
-                        is_within_group = command.joined;
-                        let hash = hashes.as_ref().map(|hashes| hashes[number]);
-                        execution.set_writer(&command, command.joined, &sink);
-                        let out = &mut sink.answers.bytes;
-                        let Some(outcome) = execution.execute_alone(&command, hash, out) else {
-                            execution.queue_for_memory(&Group::from([command]), sender, &sink);
-                            continue;
-                        };
-                        sink.report(command.seq, outcome);
-                    }
-                }
-                return chunk.count();
-            }
+        let mut sink = AnswerSink::new(answers, &head, answers_origin(head.origin));
+        let admission = if resumed.is_some() {
+            let session = self.sessions.session_mut(&head.origin);
+            Admission::Session(session.expect("the session has admitted the paused batch"))
+        } else {
+            self.sessions.admit(&head)
         };
-        let mut sink = AnswerSink::new(answers, &head, is_answered);
-        chunk.commands().for_each(|command| sink.report(command.seq, refused.clone()));
-        0
+        let mut refuse = |outcome: Outcome| {
+            chunk.commands().for_each(|command| sink.report(command.seq, outcome.clone()));
+            Ok(0)
+        };
+        let session = match admission {
+            Admission::Void => return refuse(Outcome::Void),
+            Admission::Refused { min_incarnation } => {
+                return refuse(Outcome::Refused { min_incarnation });
+            }
+            Admission::Session(session) => session,
+        };
+        let Self { state, ownership, moves, clock_ms, .. } = self;
+        let mut execution =
+            Execution { state, ownership, moves, clock_ms: *clock_ms, session, paused: None };
+        let mut commands = chunk.commands_with_sender();
+        let mut is_within_group = false;
+        let growth = if let Some(place) = resumed {
+            let InBatch { group, step, growth } = *place;
+            let group = commands.by_ref().take(group.end).skip(group.start);
+            let group: Group<'_> = group.map(|(command, _)| command).collect();
+            is_within_group = group.last().is_some_and(|last| last.joined);
+            execution.resume(&group, step, &mut sink);
+            growth
+        } else {
+            // A new epoch lists the commands that the origin still waits for. The others must not
+            // run later, after their client has had an error.
+            if head.unsettled.is_some() && execution.state.lock_queue().is_some() {
+                execution.state.transactions.lock_queue_mut().remove_abandoned(&head);
+            }
+            GrowthLimit::new(execution.state, chunk, room)
+        };
+        let Some(group) = execution.execute_batch(commands, is_within_group, growth, &mut sink)
+        else {
+            return Ok(chunk.count());
+        };
+        let step = execution.paused.expect("the group has paused");
+        Err(Place::InBatch(Box::new(InBatch { group, step, growth })))
     }
 }
 
@@ -188,9 +137,107 @@ pub(super) struct Execution<'a> {
     pub(super) clock_ms: u64,
     /// The session of the batch's origin.
     pub(super) session: &'a mut Session,
+    /// Set if the entry has paused in the last group.
+    pub(super) paused: Option<Step>,
 }
 
 impl Execution<'_> {
+    /// Executes the commands of an admitted batch. The first one `is_within_group` if an earlier
+    /// one is joined to it. If a group pauses, returns the positions of that group's commands.
+    #[inline(always)]
+    fn execute_batch<'a>(
+        &mut self,
+        mut commands: impl ExactSizeIterator<Item = (ChunkCommand<'a>, u8)> + Clone,
+        mut is_within_group: bool,
+        growth: GrowthLimit,
+        sink: &mut AnswerSink<'_>,
+    ) -> Option<Range<usize>> {
+        let count = commands.len();
+        let positions = |left_before, left_after| count - left_before..count - left_after;
+        // The outer loop prefetches the keys of the next `LOOKED_AT` commands, and the
+        // inner loop executes these. A group for `execute_joined` restarts the outer loop.
+        // Without this flag, a run of scripts or transactions would prefetch the same keys
+        // again and again.
+        let mut follows_group = false;
+        let reply_bytes_max = self.state.context.kept_reply_bytes_max;
+        while commands.len() > 0 {
+            let prefetches = commands.len() >= PREFETCH_MIN
+                && self.state.lock_queue().is_none()
+                && !std::mem::take(&mut follows_group);
+            let hashes = prefetches.then(|| {
+                let next = commands.clone().map(|(command, _)| (command.slot, command.args));
+                self.state.keyspace.prefetch_keys(next)
+            });
+            for number in 0..LOOKED_AT {
+                let Some((command, sender)) = commands.next() else { break };
+                // The session holds many replies that the origin has not confirmed. If the
+                // next group may add a long one, the shard skips the rest of the batch, and
+                // the origin resends that rest in a new epoch.
+                if self.session.reply_bytes() >= reply_bytes_max
+                    && !is_within_group
+                    && self.postpones_rest(command, commands.clone(), sink)
+                {
+                    return None;
+                }
+                // The batch has used its room. `on_excess` consumes at least one group, so
+                // `hashes` no longer fits, and the outer loop begins again.
+                if growth.is_exceeded(self.state) && !is_within_group {
+                    let left = commands.len() + 1;
+                    match self.on_excess(growth, command, sender, &mut commands, sink) {
+                        Excess::Postponed => return None,
+                        Excess::Answered => follows_group = true,
+                    }
+                    if self.paused.is_some() {
+                        return Some(positions(left, commands.len()));
+                    }
+                    break;
+                }
+                // Scripts and the requests of two-phase commit name the whole shard, and
+                // may take locks. A transaction that may need memory may need a rollback.
+                // The call consumes further commands, so `hashes` no longer fits.
+                if command.slot == WHOLE_SHARD
+                    || self.state.lock_queue().is_some()
+                    || (command.joined
+                        && !is_within_group
+                        && self.state.context.meter.is_on()
+                        && group_needs_memory(command, commands.clone()))
+                {
+                    let left = commands.len() + 1;
+                    self.execute_joined(command, sender, &mut commands, sink);
+                    if self.paused.is_some() {
+                        return Some(positions(left, commands.len()));
+                    }
+                    follows_group = true;
+                    is_within_group = false;
+                    break;
+                }
+                // A skipped group consumes further commands too.
+                if self.state.context.witness.is_some()
+                    && !is_within_group
+                    && self.refuses_next(command, &mut commands, sink)
+                {
+                    follows_group = true;
+                    break;
+                }
+                // No key is locked, so a group needs no common check of locks. Its commands
+                // run one by one, and are atomic since one entry has them all.
+                is_within_group = command.joined;
+                let hash = hashes.as_ref().map(|hashes| hashes[number]);
+                self.set_writer(&command, command.joined, sink);
+                let out = &mut sink.answers.bytes;
+                let Some(outcome) = self.execute_alone(&command, hash, out) else {
+                    self.queue_for_memory(&Group::from([command]), sender, sink);
+                    if self.paused.is_some() {
+                        return Some(positions(commands.len() + 1, commands.len()));
+                    }
+                    continue;
+                };
+                sink.report(command.seq, outcome);
+            }
+        }
+        None
+    }
+
     /// Attributes the following changes of keys to this command, or to the group that it begins.
     /// Client-side caching uses that, and the stream of changes ends a unit of effects here.
     #[inline]
@@ -233,14 +280,19 @@ impl Execution<'_> {
     }
 
     /// Executes a command at most once and without a limit on its memory, and appends its reply to
-    /// `out`.
-    pub(super) fn execute(&mut self, command: &ChunkCommand<'_>, out: &mut Vec<u8>) -> Outcome {
+    /// `out`. Returns `None` if the entry has paused.
+    pub(super) fn execute(
+        &mut self,
+        command: &ChunkCommand<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<Outcome> {
         let is_alone = false;
-        self.execute_once(command, None, is_alone, out).expect("only a metered command waits")
+        self.execute_once(command, None, is_alone, out)
     }
 
     /// Executes a command like `execute`, as a request of its own under the meter. `hash` is the
-    /// hash of the first argument, if known. Returns `None` if the command must wait for memory.
+    /// hash of the first argument, if known. Returns `None` if the command must wait for memory,
+    /// or for a job.
     #[inline(always)]
     pub(super) fn execute_alone(
         &mut self,
@@ -285,7 +337,9 @@ impl Execution<'_> {
                     // Long replies of short commands must not fill the memory of every replica.
                     encode::error(out, REPLY_CACHE_FULL);
                 } else if !is_alone {
-                    self.state.write_hashed(&scope, command.args, hash, out);
+                    if !self.state.try_write(&scope, command.args, out) {
+                        return None;
+                    }
                 } else if self.state.write_alone(&scope, command.args, hash, out) == Verdict::Waits
                 {
                     cold_path();

@@ -6,7 +6,7 @@
 //! requests do, or if any key is locked. All of this is replicated.
 //!
 //! A group that needs a locked key takes a place in the [lock queue](crate::transactions), and gets
-//! no reply yet. After each batch, `resume_unlocked` runs the groups whose keys have become free,
+//! no reply yet. After each batch, `run_unlocked` runs the groups whose keys have become free,
 //! in the order of their places. A script is also deferred to the next entry if this entry has used
 //! up its budget of instructions.
 //!
@@ -38,14 +38,16 @@ use smallvec::SmallVec;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
-use super::batch::{Execution, PREFETCH_MIN};
+use super::batch::{COMMAND_ELEMENTS, Execution, PREFETCH_MIN};
 use super::locks::locks_of;
 use super::moves::is_of_move;
+use super::pause::{Place, Step};
 use super::scripts::has_scripts;
 use super::trial::awaits_verdict;
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WITHDRAWN};
-use crate::execute::home_call::{HomeCall, HomeReply, RESULT_NOT_STORED, is_home_call, may_wait};
+use crate::execute::event_loop::reserve_arguments;
+use crate::execute::home_call::{HomeCall, HomeReply, is_home_call, may_wait};
 use crate::execute::transaction_commands::{Finish, Hold, Locking, begun_by, timestamp_in};
 use crate::keyspace::{Keyspace, LOOKED_AT};
 use crate::level::Gate;
@@ -60,6 +62,7 @@ pub(super) type Group<'a> = SmallVec<ChunkCommand<'a>, 4>;
 pub(super) const NO_SENDER: u8 = 0;
 
 /// The locks that a group needs, and the group's place in the lock queue.
+#[derive(Clone, Debug)]
 pub(super) struct LockRequest {
     pub(super) place: u64,
     pub(super) locks: LockSet,
@@ -110,8 +113,10 @@ impl Execution<'_> {
             && !is_of_move(group)
         {
             // Nothing is locked here, and the group locks nothing.
+            let before = self.state.counters();
             if !self.refuses_skipped(group, sink) && !self.execute_within_memory(group, sink) {
                 self.queue_for_memory(group, sender, sink);
+                self.rewind_if_repeated(before);
             }
             return;
         }
@@ -238,6 +243,7 @@ impl Execution<'_> {
         if self.refuses_outdated(group, sink) || self.refuses_skipped(group, sink) {
             return;
         }
+        let before = self.state.counters();
         if is_of_move(group) {
             self.take_move_step(group, request, sink);
         } else if has_scripts(group) {
@@ -257,18 +263,15 @@ impl Execution<'_> {
             // An abort may find a request of its transaction still waiting. That request gets its
             // reply first, since `finish` removes the request.
             self.refuse_waiting(&finish, sink);
-            if !self.finish(finish) {
-                return self.reply_to_group(
-                    group,
-                    |out| out.extend_from_slice(RESULT_NOT_STORED),
-                    sink,
-                );
+            match self.decide(&finish) {
+                Some(decided) => self.commit_and_reply(group, decided, sink),
+                // The command's own function only replies.
+                None => self.execute_all(group, sink),
             }
-            // The command's own function only replies.
-            self.execute_all(group, sink);
         } else if !self.execute_within_memory(group, sink) {
             self.defer_for_memory(group, request, sender, sink);
         }
+        self.rewind_if_repeated(before);
     }
 
     /// Executes a group without a look at the locks or the memory. Once a command aborts the
@@ -281,8 +284,11 @@ impl Execution<'_> {
             let out = &mut sink.answers.bytes;
             let outcome = if is_aborted {
                 self.reply_without_executing(command, encode::null, out)
+            } else if let Some(outcome) = self.execute(command, out) {
+                outcome
             } else {
-                self.execute(command, out)
+                self.paused = Some(Step::Execute(at));
+                return;
             };
             is_aborted |= std::mem::take(&mut self.state.context.is_aborted);
             sink.report(command.seq, outcome);
@@ -309,12 +315,12 @@ impl Execution<'_> {
 
 impl Machine {
     /// Runs all waiting groups that have no lock conflict, in the order of their places. A group
-    /// that leaves the queue may free further ones.
-    pub(super) fn resume_unlocked(
+    /// that leaves the queue may free further ones. An error is the place at which the entry pauses.
+    pub(super) fn run_unlocked(
         &mut self,
         is_answered: &dyn Fn(Origin) -> bool,
         answers: &mut Answers,
-    ) {
+    ) -> Result<(), Place> {
         while let Some((number, place)) = self.state.transactions.pop_runnable() {
             let chunk = Chunk::validated(&place.group);
             let head = chunk.head();
@@ -333,6 +339,7 @@ impl Machine {
                     moves: &mut self.moves,
                     clock_ms: self.clock_ms,
                     session,
+                    paused: None,
                 };
                 // The group returns to its place if this entry has spent its budget for scripts, or
                 // if the group is suspended until a trial verdict (`super::trial`).
@@ -341,17 +348,41 @@ impl Machine {
                     self.state.transactions.lock_queue_mut().defer(number, place);
                 } else if !execution.postpones_waiting(&group, &place, &mut sink) {
                     execution.set_writer(&group[0], false, &sink);
-                    execution.run_group(
-                        &group,
-                        LockRequest { place: number, locks: place.locks },
-                        None,
-                        &mut sink,
-                    );
+                    let request = LockRequest { place: number, locks: place.locks };
+                    if reserve_arguments(group.len() * COMMAND_ELEMENTS, place.group.len()).is_ok()
+                    {
+                        execution.run_group(&group, request, None, &mut sink);
+                    } else {
+                        execution.pause_before(request, None);
+                    }
+                    if let Some(step) = execution.paused {
+                        drop(group);
+                        return Err(Place::InQueue(place.group, step));
+                    }
                 }
             }
         }
         // Without a lock queue, commands take the fast path again.
         self.state.transactions.drop_empty_lock_queue();
+        Ok(())
+    }
+
+    /// Does the rest of a group that has paused after it had left the lock queue.
+    pub(super) fn resume_queued(
+        &mut self,
+        group: &[u8],
+        step: Step,
+        is_answered: &dyn Fn(Origin) -> bool,
+        answers: &mut Answers,
+    ) {
+        let chunk = Chunk::validated(group);
+        let head = chunk.head();
+        let Self { state, sessions, ownership, moves, clock_ms, .. } = self;
+        let session = sessions.session_mut(&head.origin).expect("the paused group has a session");
+        let mut execution =
+            Execution { state, ownership, moves, clock_ms: *clock_ms, session, paused: None };
+        let mut sink = AnswerSink::new(answers, &head, is_answered(head.origin));
+        execution.resume(&chunk.commands().collect(), step, &mut sink);
     }
 }
 

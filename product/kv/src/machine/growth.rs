@@ -93,7 +93,7 @@ impl Execution<'_> {
             // A script shows only by running whether it needs memory.
             self.state.context.is_out_of_memory = true;
             self.execute_group(&group, sender, sink);
-            self.state.context.is_out_of_memory = false;
+            self.state.context.is_out_of_memory = self.paused.is_some();
         }
         Excess::Answered
     }

@@ -220,9 +220,13 @@ impl Machine {
             moves: &mut self.moves,
             clock_ms: self.clock_ms,
             session,
+            paused: None,
         };
         for (id, results) in commits {
-            execution.finish(Finish { id: *id, is_committed: true, results: results.as_deref() });
+            let finish = Finish { id: *id, is_committed: true, results: results.as_deref() };
+            if let Some(decided) = execution.decide(&finish) {
+                execution.commit(decided, finish.results);
+            }
         }
         self.state.transactions = Transactions::default();
     }

@@ -46,10 +46,11 @@ use super::scripts::marked_as_long;
 use crate::args::{Args, ArgsBuf};
 use crate::entry::ChunkCommand;
 use crate::exclusive::scope_of;
+use crate::execute::event_loop::without_limit;
 use crate::execute::home_call::{HomeCall, HomeReply, ShardDumps, TOO_MUCH};
 use crate::execute::lending::{self, LentValue, Loan};
 use crate::execute::transaction_commands::watcher_in;
-use crate::execute::{MAX_REPLY_BYTES, Verdict, take_work};
+use crate::execute::{MAX_REPLY_BYTES, Verdict, is_paused, require_job, take_work};
 use crate::feed::Tag;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, TableId};
 use crate::level::Gate;
@@ -75,8 +76,11 @@ impl Execution<'_> {
         // cluster has the level for calls, but the leader may not know that yet. Every replica
         // raises the level alike.
         self.state.context.level = self.state.context.level.max(Gate::HomeCalls.level());
+        if call.is_long && require_job().is_err() {
+            return self.pause_before(request, None);
+        }
         let reply = self.refusal(&group[0], call).or_else(|| {
-            let mut attempt = attempt_of(call, request, self.state.context.level);
+            let mut attempt = attempt_of(call, request.clone(), self.state.context.level);
             // Even storing the lent values would hold up the event loop, so the call becomes a long
             // one without a first run.
             if call.is_bulky() && !call.is_long {
@@ -86,7 +90,9 @@ impl Execution<'_> {
             self.state.context.note_script(call.bytes() as u64);
             let mut committed = None;
             self.state.begin_request(call.bytes());
-            if !lent_to(call).all(|value| value.store(self.state, self.clock_ms)) {
+            // The call is not bulky, or a job runs it.
+            if !without_limit(|| lent_to(call).all(|value| value.store(self.state, self.clock_ms)))
+            {
                 attempt.stop = Some((Stop::AtLimit, TOO_MUCH.to_vec()));
             } else if call.is_watched && lent_to(call).any(|value| self.has_expired(value)) {
                 // The client may watch that key, and only its lender can tell whether the expiry
@@ -101,6 +107,10 @@ impl Execution<'_> {
                 self.state.keyspace.remove(self.table_of(value), value.key, BEFORE_ANY_EXPIRY_MS);
             }
             let verdict = self.state.end_request();
+            if is_paused() {
+                self.pause_before(request, None);
+                return None;
+            }
             committed.or_else(|| self.end_without_commit(group, call, attempt, verdict, sink))
         });
         if let Some(reply) = reply {
@@ -215,8 +225,8 @@ impl Execution<'_> {
     /// Runs one command. Returns false if the command has failed at a limit.
     fn run_command(&mut self, args: Args<'_>, is_long: bool, out: &mut Vec<u8>) -> bool {
         let now_ms = self.clock_ms;
-        // This resets the counter of examined elements, which `take_work` reads below.
-        self.state.context.note_examined();
+        // This resets the thread's counter, so that only this command's elements count.
+        take_work();
         // A script checks its keys and its limits itself, and reports to the attempt.
         if is_script(args) {
             let owned = &self.ownership.owned;

@@ -32,7 +32,9 @@ use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::entry::{ChunkCommand, Grant};
 use crate::execute::transaction_commands::{Hold, begun_by};
-use crate::execute::{MemoryWait, Meter, NEEDS_MEMORY, Verdict, may_need_memory, reserve};
+use crate::execute::{
+    MemoryWait, Meter, NEEDS_MEMORY, Verdict, is_paused, may_need_memory, reserve,
+};
 use crate::publications::is_publish;
 use crate::transactions::{QueuedGroup, State};
 
@@ -60,7 +62,7 @@ impl Machine {
 
 impl Execution<'_> {
     /// Executes or refuses a group that has no lock conflict and takes no locks. Returns false if
-    /// the group must wait for memory instead.
+    /// the group must wait for memory or for a job instead.
     pub(super) fn execute_within_memory(
         &mut self,
         group: &Group<'_>,
@@ -175,7 +177,7 @@ impl Execution<'_> {
         self.state.context.meter = meter;
         let verdict = self.state.end_request();
         if let Some(hold) = Hold::of(group[0].args).filter(|_| verdict == Verdict::Fits) {
-            self.state.context.meter.hold(growth_bytes);
+            self.state.context.meter.held_bytes += growth_bytes;
             let lock_queue = self.state.transactions.lock_queue();
             self.state.memory_needs.promise(lock_queue, hold.id, growth_bytes);
         }
@@ -206,7 +208,7 @@ impl Execution<'_> {
     }
 
     /// Lets a group wait for memory. The group keeps its place, so no command on its keys or from
-    /// its connection overtakes it.
+    /// its connection overtakes it. If the entry has paused, the group only waits for the job.
     pub(super) fn defer_for_memory(
         &mut self,
         group: &Group<'_>,
@@ -214,6 +216,9 @@ impl Execution<'_> {
         sender: Option<u8>,
         sink: &AnswerSink<'_>,
     ) {
+        if is_paused() {
+            return self.pause_before(request, sender);
+        }
         let LockRequest { place, locks } = request;
         let state = State::Waits(begun_by(group[0].args));
         let group = bytes_of(sink.head, sender.unwrap_or(NO_SENDER), group);

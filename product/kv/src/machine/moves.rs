@@ -43,6 +43,7 @@ use super::{Machine, Outcome};
 use crate::args::{Args, Malformed};
 use crate::command::{Role, entry_of};
 use crate::entry::{Chunk, ChunkCommand, WHOLE_SHARD};
+use crate::execute::event_loop::{require_job, reserve_work, without_limit};
 use crate::execute::transaction_commands::{Hold, begun_by};
 use crate::hashing::chain;
 use crate::keyspace::{Keyspace, MovingKeys};
@@ -74,10 +75,6 @@ pub(crate) struct Moves {
 impl Moves {
     pub(super) fn incoming_bytes(&self) -> u64 {
         self.incoming.as_ref().map_or(0, Incoming::memory)
-    }
-
-    pub(super) fn is_active(&self) -> bool {
-        self.current.is_some()
     }
 
     /// The work of committing the current move, in elements.
@@ -184,12 +181,19 @@ impl Execution<'_> {
             }
             (b"begin", _) => self.begin_move(args),
             (b"end", _) => number(args, 4).map(|number| self.end_move(number)),
+            // A page may have any commands to replay.
+            (b"piece", _) if is_current && require_job().is_err() => {
+                return self.pause_before(request, None);
+            }
             (b"piece", _) if is_current => self.add_piece(args),
             (b"hold", Some(hold)) if is_current => return self.hold(group, hold, request, sink),
             (b"adopt", _) if is_current && is_verified && is_open => {
+                if reserve_work(self.moves.commit_work(&self.state.keyspace)).is_err() {
+                    return self.pause_before(request, None);
+                }
                 self.pass_on_backlog();
                 // The `RUN` records the commit, in the same entry as the change of owner.
-                self.execute_all(group, sink);
+                without_limit(|| self.execute_all(group, sink));
                 return self.commit_move();
             }
             // The request is for another move, or a guard above has failed. The reply is `OVER`,

@@ -14,8 +14,12 @@ use super::batch::scope_of;
 use super::{Expiring, Machine};
 use crate::args::Args;
 use crate::entry::WHOLE_SHARD;
+use crate::execute::event_loop::{limit_read, spend};
 use crate::indexes::Query;
 use crate::scope::Scope;
+
+/// A search on the event loop counts as this much work.
+const SEARCH_ELEMENTS: usize = 16 << 10;
 
 /// The outcome of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,13 +84,15 @@ impl Machine {
             if Query::is_in(args) {
                 // A search needs the indexes, which the functions of the command table don't see.
                 out.append(&mut self.try_search(args, elements)?);
+                spend(SEARCH_ELEMENTS);
                 return Some(ReadOutcome::Done);
             }
         }
         let Some(scope) = self.read_scope(slot, generation, now_ms) else {
             return Some(ReadOutcome::NotOwner);
         };
-        self.state.view().try_read(&scope, args, elements, out).then_some(ReadOutcome::Done)
+        let read = || self.state.view().try_read(&scope, args, out);
+        limit_read(elements, read).then_some(ReadOutcome::Done)
     }
 
     /// The slot and the clocks of a read; `None` if the read was routed by an old map.

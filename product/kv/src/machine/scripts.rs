@@ -25,7 +25,7 @@
 //! deferred or waiting group has none, and so can run again.
 
 use super::metered::argument_bytes;
-use crate::execute::Verdict;
+use crate::execute::{Verdict, is_paused, require_job};
 use flotilla_resp::encode;
 use smallvec::SmallVec;
 
@@ -82,7 +82,13 @@ impl Execution<'_> {
         if Gate::ScriptSettings.is_open(level) {
             self.state.context.level = level;
         }
+        // Such a script has no low limit, and may have no undo log.
+        if !Gate::ScriptBudgets.is_open(level) && require_job().is_err() {
+            return self.pause_before(request, sender);
+        }
         let LockRequest { place, locks } = request;
+        // The attempt adds the locked keys that it meets.
+        let declared = self.state.lock_queue().map(|_| locks.clone());
         // There is one undo log, so a second attempt would lose the first one's rollback.
         assert!(self.state.context.attempt.is_none(), "attempts don't nest");
         self.state.context.attempt = Some(Box::new(Attempt::new(level, checks_keys, place, locks)));
@@ -102,6 +108,12 @@ impl Execution<'_> {
         }
         self.state.keyspace.undo_attempt();
         sink.answers.bytes.truncate(start);
+        if is_paused() {
+            self.state.end_request();
+            self.state.context.has_checked_scripts = true;
+            let locks = declared.unwrap_or(attempt.locks);
+            return self.pause_before(LockRequest { place, locks }, sender);
+        }
         self.postpone_or_refuse(group, *attempt, sender, sink);
     }
 
@@ -172,6 +184,7 @@ impl Execution<'_> {
         level: u8,
         sink: &mut AnswerSink<'_>,
     ) -> Option<SmallVec<usize, 4>> {
+        let is_checked = std::mem::take(&mut self.state.context.has_checked_scripts);
         let is_known = |it: Named<'_>| it.text.is_some() || self.state.scripts.has(&it.sha1);
         let has_texts = |call| {
             ScriptCall::named_by(call).is_none_or(is_known)
@@ -179,7 +192,7 @@ impl Execution<'_> {
         };
         // A call may name its script and its permissions by SHA-1 alone, and the shard may lack
         // those texts. This check precedes all commands, since the attempt may have no undo log.
-        if !calls(group).all(has_texts) {
+        if !is_checked && !calls(group).all(has_texts) {
             self.state.context.attempt.as_mut()?.needs.text = true;
             return None;
         }
@@ -197,7 +210,6 @@ impl Execution<'_> {
             } else if self.is_reply_cache_full(command) {
                 encode::error(out, REPLY_CACHE_FULL);
             } else if let Some(scope) = scope_of(self.ownership, slot, generation, self.clock_ms) {
-                self.state.context.note_examined();
                 // A script applies the lower limit to each of its own commands.
                 if is_short && !is_script(args) {
                     fits &= self.state.write_within(&scope, args, SHORT_ELEMENTS_MAX, out);

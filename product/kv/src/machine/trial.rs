@@ -205,7 +205,8 @@ impl Machine {
             state.context.budget = budget;
             state.context.meter = meter;
             state.begin_request(argument_bytes(&group));
-            let mut execution = Execution { state, ownership, moves, clock_ms, session };
+            let mut execution =
+                Execution { state, ownership, moves, clock_ms, session, paused: None };
             if let Some(call) = HomeCall::of(group[0].args) {
                 execution.try_call(&call, LockRequest { place, locks });
             } else {
@@ -247,7 +248,8 @@ impl Machine {
             && matches!(session.position(group[group.len() - 1].seq), Position::New(_))
         {
             let Self { state, ownership, moves, clock_ms, .. } = self;
-            let mut execution = Execution { state, ownership, moves, clock_ms: *clock_ms, session };
+            let mut execution =
+                Execution { state, ownership, moves, clock_ms: *clock_ms, session, paused: None };
             let mut sink = AnswerSink::new(answers, &head, is_answered(head.origin));
             execution.follow_verdict(&group, LockRequest { place, locks }, verdict, &mut sink);
         }

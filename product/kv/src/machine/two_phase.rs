@@ -42,17 +42,23 @@ use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
 use flotilla_shard::{META, Slot};
+use smallvec::SmallVec;
 
 use super::answers::AnswerSink;
-use super::batch::{Execution, scope_of};
+use super::batch::{COMMAND_ELEMENTS, Execution, scope_of};
 use super::groups::{Group, LockRequest, NO_SENDER, bytes_of, prefetch};
 use super::moves::is_of_move;
+use super::pause::Step;
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::search::is_outdated_drop;
 use crate::commands::transactions::two_phase::ABORTED;
 use crate::entry::{Chunk, ChunkCommand};
-use crate::execute::home_call::{HomeReply, is_home_call};
+use crate::execute::ELEMENT_BYTES;
+use crate::execute::event_loop::{
+    FRESH_BYTES_PER_ELEMENT, is_paused, reserve_arguments, reserve_work, without_limit,
+};
+use crate::execute::home_call::{HomeReply, RESULT_NOT_STORED, is_home_call};
 use crate::execute::lending::is_too_large;
 use crate::execute::transaction_commands::{Finish, Hold};
 use crate::feed::Tag;
@@ -67,6 +73,17 @@ use crate::transactions::{Prepared, QueuedGroup, State};
 const TOO_LONG: &[u8] =
     b"ERR the command was not executed: the strings that it would change in one \
     shard have more than 256 MiB";
+
+/// A committed transaction that has left the lock queue, and whose commands are being executed.
+#[derive(Debug)]
+pub(super) struct Decided {
+    /// The prepare, with the random seed of the next command.
+    held: Prepared,
+    /// The stored group.
+    group: Vec<u8>,
+    /// The number of executed commands.
+    executed: usize,
+}
 
 impl Execution<'_> {
     /// Prepares a transaction: locks the group's keys and computes its replies, but changes no
@@ -113,8 +130,12 @@ impl Execution<'_> {
             return self.hold_locks(group, prepared, request, sink);
         }
         // A dry run copies each locked string, on every replica.
-        if self.state.keyspace.dry_run_bytes(request.locks.keys()) > DRY_RUN_BYTES_MAX {
+        let copied_bytes = self.state.keyspace.dry_run_bytes(request.locks.keys());
+        if copied_bytes > DRY_RUN_BYTES_MAX {
             return self.reply_to_group(group, |out| encode::error(out, TOO_LONG), sink);
+        }
+        if reserve_work(2 * copied_bytes / FRESH_BYTES_PER_ELEMENT).is_err() {
+            return self.pause_before(request, None);
         }
         let on_data = commands.iter().filter(|command| !is_publish(command.args));
         let specs = on_data.filter_map(|command| entry_of(command.args));
@@ -134,7 +155,10 @@ impl Execution<'_> {
         let mut events = Vec::new();
         let mut to_commit = Group::new();
         let is_loan = |args| entry_of(args).is_some_and(|spec| spec.role == Role::Lend);
+        let mark = sink.mark();
+        let mut recorded = SmallVec::<u64, 4>::new();
         for command in group {
+            recorded.extend((!self.session.has_record(command.seq)).then_some(command.seq));
             // If the session has no room for a command's reply, `execute` answers with an error, so
             // the command must not run at the commit. A loan only reports values.
             if !self.is_reply_cache_full(command) && !is_loan(command.args) {
@@ -145,8 +169,10 @@ impl Execution<'_> {
                 // The first list is that of the `HOLD`.
                 let events = events.get(1..).unwrap_or_default();
                 self.reply_without_executing(command, |out| write_report(events, out), out)
+            } else if let Some(outcome) = self.execute(command, out) {
+                outcome
             } else {
-                self.execute(command, out)
+                break;
             };
             sink.report(command.seq, outcome);
             if records_events {
@@ -157,6 +183,12 @@ impl Execution<'_> {
         }
         if let Some(backup) = backup {
             self.state.end_dry_run(&request.locks, backup);
+        }
+        if is_paused() {
+            sink.rewind(mark);
+            recorded.sort_unstable();
+            self.session.drop_records(|seq| recorded.binary_search(&seq).is_ok());
+            return self.pause_before(request, None);
         }
         // The loop has kept the `HOLD`, which is no loan and has a short reply.
         let begins_with_hold = to_commit.first().is_some_and(|first| first.seq == group[0].seq);
@@ -251,29 +283,22 @@ impl Execution<'_> {
         }
     }
 
-    /// Ends a transaction that holds or awaits locks; on commit, executes its stored commands. The
-    /// caller then resumes the groups that have waited for these locks.
-    ///
-    /// Returns false if a lent value that the call has changed can't be stored. The transaction has
-    /// ended all the same.
-    pub(super) fn finish(&mut self, finish: Finish<'_>) -> bool {
+    /// Ends a transaction that holds or awaits locks. Returns the transaction if the caller must
+    /// commit it. The groups that have waited for its locks run after the batch.
+    pub(super) fn decide(&mut self, finish: &Finish<'_>) -> Option<Decided> {
         // Both the coordinator and recovery send decisions, so the transaction may have ended.
-        let Some(number) =
-            self.state.lock_queue().and_then(|lock_queue| lock_queue.place_of(finish.id))
-        else {
-            return true;
-        };
+        let number = self.state.lock_queue()?.place_of(finish.id)?;
         // A request that still waits has prepared nothing, and only loses its place. The decision
         // is then an abort, since a commit needs this shard's reply to the prepare.
-        let Some(QueuedGroup { state: State::Holds(held), group, .. }) =
-            self.state.transactions.lock_queue_mut().remove(number)
+        let QueuedGroup { state: State::Holds(held), group, .. } =
+            self.state.transactions.lock_queue_mut().remove(number)?
         else {
-            return true;
+            return None;
         };
         assert_eq!(held.id, finish.id, "a decision ends only its own transaction");
         // The prepare has changed no key, so an abort has nothing to undo.
         if !finish.is_committed {
-            return true;
+            return None;
         }
         self.state.keyspace.end_unit();
         // A reader of changes joins this unit to the primary's commit. The meta shard has no feed
@@ -281,48 +306,92 @@ impl Execution<'_> {
         if held.primary != META.0 {
             self.state.keyspace.end_unit_with(Tag::Finished, || finish.id.feed_words(&[]));
         }
+        Some(Decided { held, group, executed: 0 })
+    }
+
+    /// Commits a transaction, and answers the `decision`.
+    pub(super) fn commit_and_reply(
+        &mut self,
+        decision: &Group<'_>,
+        decided: Decided,
+        sink: &mut AnswerSink<'_>,
+    ) {
+        let results = Finish::of(decision[0].args).and_then(|finish| finish.results);
+        if self.commit(decided, results) {
+            // The command's own function only replies.
+            self.execute_all(decision, sink);
+        } else if self.paused.is_none() {
+            self.reply_to_group(decision, |out| out.extend_from_slice(RESULT_NOT_STORED), sink);
+        }
+    }
+
+    /// Executes the stored commands of a transaction, and stores the lent values that its call has
+    /// changed. Returns false if the entry has paused, or if such a value can't be stored. In the
+    /// second case, the transaction has ended all the same.
+    pub(super) fn commit(&mut self, decided: Decided, results: Option<&[u8]>) -> bool {
+        let Decided { mut held, group, executed } = decided;
+        let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
+        let is_switch = is_of_move(&commands);
+        let move_work = if is_switch { self.moves.commit_work(&self.state.keyspace) } else { 0 };
         // The commands run with the prepare's clock and random seed. `present` keeps those of this
         // entry, which return below.
         let present = self.state.switch_to(held.context);
+        let is_reserved = reserve_arguments(commands.len() * COMMAND_ELEMENTS, 0).is_ok()
+            && reserve_work(move_work + results.map_or(0, <[u8]>::len) / ELEMENT_BYTES).is_ok();
+        let executed = if is_reserved { self.run_stored(&commands, executed, &held) } else { 0 };
+        if is_paused() {
+            held.context = self.state.switch_to(present);
+            drop(commands);
+            self.paused = Some(Step::Commit(Decided { held, group, executed }));
+            return false;
+        }
+        // The switch of a move is such a transaction. Here the sender gives up its keys.
+        if is_switch {
+            self.commit_move();
+        }
+        let store = |results| without_limit(|| self.store_results(results, held.context.now_ms));
+        let is_stored = results.is_none_or(store);
+        self.state.switch_to(present);
+        self.state.keyspace.end_unit();
+        is_stored
+    }
+
+    /// Executes a transaction's commands from the position `first` on. Returns the position of the
+    /// command at which the entry has paused, or else the end.
+    fn run_stored(&mut self, commands: &Group<'_>, first: usize, held: &Prepared) -> usize {
         let entry_level = self.state.context.level;
         self.state.set_level(commit_level(held.level, entry_level));
         // The client has the replies of the prepare, so these are dropped.
         let mut replies = Vec::new();
-        let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
         let recorded = self.state.keyspace.recorded_events();
         // The primary shard has published the events of the prepare.
         let is_quiet = recorded != Recorded::Nothing
-            && reports_events(&commands)
+            && reports_events(commands)
             // The dry run of this command has seen no keys.
             && !commands.iter().any(|it| Internal::DeleteDocuments.matches_exactly(it.args));
         if is_quiet {
             self.state.keyspace.record_events(Recorded::Nothing);
         }
-        for (at, command) in commands.iter().enumerate() {
-            prefetch(&self.state.keyspace, &commands, at);
-            let slot = command.slot;
-            let generation = command.generation;
+        let mut at = first;
+        while let Some(&ChunkCommand { slot, generation, args, .. }) = commands.get(at) {
+            prefetch(&self.state.keyspace, commands, at);
             // The time is that of the prepare: a key that has expired since must still be found. A
             // command without a scope had none at the prepare either, since no move commits while
             // another transaction holds locks.
-            if let Some(scope) = scope_of(self.ownership, slot, generation, held.context.now_ms) {
-                self.state.write(&scope, command.args, &mut replies);
-                replies.clear();
+            if let Some(scope) = scope_of(self.ownership, slot, generation, held.context.now_ms)
+                && !self.state.try_write(&scope, args, &mut replies)
+            {
+                break;
             }
+            replies.clear();
+            at += 1;
         }
         if is_quiet {
             self.state.keyspace.record_events(recorded);
         }
-        // The results below come from another shard, which may have been at a higher level.
+        // The results of a call come from another shard, which may have been at a higher level.
         self.state.set_level(entry_level);
-        // The switch of a move is such a transaction. Here the sender gives up its keys.
-        if is_of_move(&commands) {
-            self.commit_move();
-        }
-        let is_stored = finish.results.is_none_or(|it| self.store_results(it, held.context.now_ms));
-        self.state.switch_to(present);
-        self.state.keyspace.end_unit();
-        is_stored
+        at
     }
 }
 

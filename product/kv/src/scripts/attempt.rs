@@ -27,7 +27,7 @@ use super::{
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::Spec;
-use crate::execute::{Failure, WriteCall};
+use crate::execute::{Failure, WriteCall, require_job};
 use crate::keyspace::Keyspace;
 use crate::level::Gate;
 use crate::scope::SlotSet;
@@ -237,6 +237,9 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let scope = call.scope();
     let database = call.args().database();
     let state = &mut *call.state;
+    if setting.is_long {
+        require_job()?;
+    }
     let mut attempt = state.context.attempt.take().ok_or(Failure::NotExecutableHere)?;
     setting.is_long |= attempt.is_long;
     let text = state.scripts.touch_or_insert(&script.sha1, script.text, scope.now_ms);

@@ -39,7 +39,7 @@ pub(crate) struct ScriptCache {
     /// The total length of the sources.
     bytes: usize,
     /// The last time that a script has seen, in microseconds of the shard's clock.
-    clock_micros: u64,
+    pub(crate) clock_micros: u64,
 }
 
 #[derive(Clone, Debug)]

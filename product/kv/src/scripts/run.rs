@@ -31,7 +31,7 @@ use super::{
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::{
-    Combine, Cost, Family, Flag, PartReply, Rejected, Role, Spec, entry_of, find, resolve, split,
+    Combine, Family, Flag, PartReply, Rejected, Role, Spec, entry_of, find, resolve, split,
 };
 use crate::commands::generic::sort;
 use crate::execute::{NEEDS_MEMORY, OUT_OF_MEMORY, take_work, with_limit};
@@ -538,7 +538,7 @@ impl<'a, 'b> Runner<'a, 'b> {
                 }
             }
         } else {
-            if Gate::ScriptBudgets.is_open(self.host.level) && spec.cost == Cost::Shard {
+            if Gate::ScriptBudgets.is_open(self.host.level) && spec.role == Role::ListKeys {
                 elements = self.host.state.keyspace.len();
             }
             self.execute_keyless(spec, buffer.as_args(), &mut out);

@@ -427,11 +427,6 @@ impl LockQueue {
         first.is_some_and(|first| self.holds(first))
     }
 
-    /// Whether a place holds or awaits a lock on the whole shard.
-    pub(crate) fn has_whole_shard_place(&self) -> bool {
-        self.whole.first().is_some()
-    }
-
     /// Whether a transaction holds a lock on the whole shard.
     pub(crate) fn is_held_whole(&self) -> bool {
         self.whole.first().is_some_and(|first| self.holds(first))

@@ -229,6 +229,12 @@ impl<'a> Hash<'a> {
 }
 
 impl HashEdit {
+    /// The number of fields that [`HashEdit::purge`] would remove.
+    #[inline]
+    pub(crate) fn expired_len(&self, now_ms: u64) -> usize {
+        if self.expiries.is_some() { self.view(now_ms).expired } else { 0 }
+    }
+
     /// A view of the current state at `now_ms`.
     pub(crate) fn view(&self, now_ms: u64) -> Hash<'_> {
         Hash::new(self.fields.view(), self.expiries.as_ref().map(SortedSetEdit::view), now_ms)

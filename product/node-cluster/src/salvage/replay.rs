@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::machine::TransactionHistory;
-use flotilla_kv::{Answers, EntryView, Machine, Origin, Restorer};
+use flotilla_kv::{EntryView, Machine, Origin, Restorer};
 use flotilla_node_base::skips::LoggedRequest;
 use flotilla_node_shards::replica::watch::Watch;
 use flotilla_node_shards::replica::{Fault, payload_of};
@@ -83,10 +83,9 @@ impl Replayer<'_> {
         let mut table = self.load(route).map_err(Obstacle::Snapshot)?;
         let mut history = TransactionHistory::new(&table);
         let start_clock_ms = table.clock_ms();
-        let mut answers = Answers::default();
         let mut skipped = Vec::new();
         for entry in &route.entries {
-            let (applied, refused) = self.watch.apply(&mut table, entry, |_| false, &mut answers);
+            let (applied, refused) = self.watch.replay(&mut table, entry);
             if let Some(fault) = applied.failure {
                 return Err(Obstacle::Entry(entry.index, self.explain(fault)));
             }

@@ -16,7 +16,7 @@ use flotilla_shard::ShardId;
 
 use super::barriers::{Answers, BarrierRead, LogState};
 use super::reads::OVERDUE_MICROS;
-use super::reads::{ATTEMPT_BYTES, Serving, work_of};
+use super::reads::{ATTEMPT_BYTES, Serving};
 use super::{LeaderRead, LeaderState};
 use crate::cut::{AGAIN_REPLY, BarrierId, OpenTransactions, Request, is_snapshot};
 use crate::replica::Replica;
@@ -168,7 +168,7 @@ fn try_answer(read: &LeaderRead, barrier: BarrierId, serving: &mut Serving<'_>) 
     let out = &mut serving.replies.bytes;
     let start = out.len();
     let place = (read.slot, read.generation);
-    let mut work = work_of(read);
+    let mut work = 0;
     let read_now = || machine.try_read(read.args.as_args(), place, now_ms, elements_max, out);
     let Some(outcome) = count_work(&mut work, read_now) else { return false };
     show_reply(shard, read, machine, &serving.replies.bytes[start..]);

@@ -13,12 +13,11 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{Cost, Role, entry_of, resolve};
+use flotilla_kv::command::{Role, entry_of, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
 use flotilla_kv::indexes::Query;
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_kv::rare::Limit;
-use flotilla_node_base::options::SERVED_BYTES_PER_TURN;
 use flotilla_node_base::probe::{self, ReadId, Reply, Step};
 use flotilla_node_io::transport::codec::ConfirmingTerm;
 use flotilla_raft::{Index, RequestId, Time};
@@ -40,10 +39,6 @@ use crate::replies::{NO_WRITE, Replies, ShardAnswer, count_work};
 pub const SERVED_BYTES: usize = 4 << 20;
 /// The simulator's substitute, which a few short replies reach.
 const TINY_SERVED_BYTES: usize = 16;
-/// The cost of a `KEYS`, in reply bytes: a turn's whole budget, so that the turn ends after it.
-const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
-/// The cost of a `SCAN` or a search, in reply bytes.
-const SCAN_BYTES: usize = 256 << 10;
 /// The cost of an attempt at a read that turns out to be heavy, in reply bytes.
 pub(super) const ATTEMPT_BYTES: usize = 128 << 10;
 
@@ -334,7 +329,7 @@ impl LeaderState {
         let start = replies.bytes.len();
         let place = (read.slot, read.generation);
         let args = read.args.as_args();
-        let mut work = work_of(read);
+        let mut work = 0;
         let read_now = || machine.try_read(args, place, now_ms, elements_max, &mut replies.bytes);
         let Some(outcome) = count_work(&mut work, read_now) else { return false };
         if let Some(probe) = probe::installed() {
@@ -458,18 +453,6 @@ impl Serving<'_> {
         self.charge(usize::from(was_tried) * ATTEMPT_BYTES + self.replies.bytes.len() - run.bytes);
         self.replies.items.truncate(run.items);
         self.replies.bytes.truncate(run.bytes);
-    }
-}
-
-/// The extra cost of a read, in reply bytes: a short reply may follow a scan of many keys.
-pub(super) fn work_of(read: &LeaderRead) -> usize {
-    if read.slot != WHOLE_SHARD {
-        return 0;
-    }
-    match entry_of(read.args.as_args()).map(|spec| spec.cost) {
-        Some(Cost::Shard) => KEYS_BYTES,
-        Some(Cost::Page) => SCAN_BYTES,
-        _ => 0,
     }
 }
 

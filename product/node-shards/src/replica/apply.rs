@@ -1,8 +1,8 @@
 //! Applies a replica's committed entries to its table, and queues their replies.
 //!
 //! Every replica runs this on the event loop, as entries commit or from the backlog of earlier
-//! turns. A heavy entry would stall that loop. Applying stops before such an entry, and a job
-//! applies it (`offload.rs`).
+//! turns. A heavy entry would stall that loop. Such an entry pauses, and a job applies its rest
+//! (`offload.rs`).
 //!
 //! Invariants: entries are applied in order, without gaps. The table's changes do not depend on
 //! whether the replica leads, or on whose replies it keeps. A panic or a diverged state hash halts
@@ -12,7 +12,7 @@ use std::hint::black_box;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_kv::entry::Origin;
-use flotilla_kv::execute::{WORK_PER_BYTE, charge, take_work};
+use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 use flotilla_kv::machine::{Answers, Machine, Outcome};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::probe::{self, Step};
@@ -21,6 +21,7 @@ use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_raft::{Entry, EntryKind, Index};
 use flotilla_shard::{META, ShardId};
 
+use super::offload::PausedEntry;
 use super::{Replica, State};
 use crate::leader::trial::Trials;
 use crate::replies::{NO_WRITE, Replies, ShardAnswer};
@@ -67,11 +68,26 @@ pub struct Applied {
     replay_bytes: usize,
     /// The reason why the replica must halt, if any.
     pub failure: Option<Fault>,
+    /// Whether the entry has paused, so that these are the figures of its first part.
+    pub(super) is_paused: bool,
+}
+
+impl Applied {
+    /// The result of a whole entry, of which the event loop may have `begun` a part.
+    pub(super) fn after(self, begun: Option<Self>) -> Self {
+        let Some(begun) = begun else { return self };
+        Self {
+            had_transactions: begun.had_transactions,
+            expired: begun.expired + self.expired,
+            replay_bytes: begun.replay_bytes + self.replay_bytes,
+            ..self
+        }
+    }
 }
 
 impl Replica {
     /// Applies committed entries until their cost, in bytes, exceeds `budget`, so that a long log
-    /// does not stall the turn. Stops at a heavy entry, which is left for a job. Returns the last
+    /// does not stall the turn. Stops in a heavy entry, which is left for a job. Returns the last
     /// applied index, to be reported to Raft; `None` if nothing was applied. After an error the
     /// replica has no table, and the caller must handle that (`root/halts.rs`).
     pub fn apply_some(
@@ -96,29 +112,32 @@ impl Replica {
             let State::Serving(machine) = &mut self.state else { break };
             let Some(entry) = self.queue.pop_front() else { break };
             machine.record(recorded);
-            // A broken entry is reported when it is applied.
-            let is_heavy = || machine.is_heavy(payload_of(&entry), elements_max);
-            let is_watched = self.watch.covers(&entry);
-            // Jobs apply one suspect at a time. The meta shard's table never leaves the event loop.
-            if (is_watched && self.shard != META && self.watch.is_suspect(&entry))
-                || catch_unwind(AssertUnwindSafe(is_heavy)).unwrap_or(false)
-            {
-                self.heavy_entry = Some(entry);
-                break;
-            }
             let is_answered = |origin| gets_replies(facts, io, leads, origin);
             // Only a leader with subscribers for client-side caching needs the changed keys.
             let is_tracked = self.lead.as_ref().is_some_and(|lead| lead.trackers.has_any());
             if is_tracked {
                 machine.record_changed_keys();
             }
+            let is_watched = self.watch.covers(&entry);
+            // Jobs apply one suspect at a time. The meta shard's table never leaves the event loop.
+            if is_watched && self.shard != META && self.watch.is_suspect(&entry) {
+                self.pause(PausedEntry { entry, answers: Answers::default(), begun: None });
+                break;
+            }
+            let answers = &mut self.answers;
+            answers.clear();
             let applied = if is_watched {
                 has_watched = true;
-                self.watch.apply(machine, &entry, is_answered, &mut self.answers).0
+                self.watch.try_apply(machine, &entry, elements_max, is_answered, answers).0
             } else {
-                apply_entry(machine, &entry, is_answered, &mut self.answers)
+                apply_entry(machine, &entry, elements_max, is_answered, answers)
             };
-            let cost = applied.cost_bytes;
+            *budget = budget.saturating_sub(applied.cost_bytes);
+            if applied.is_paused {
+                let answers = std::mem::take(answers);
+                self.pause(PausedEntry { entry, answers, begun: Some(applied) });
+                break;
+            }
             self.record_applied(&entry, applied)?;
             self.queue_published(&entry, replies);
             self.show_answers(&self.answers);
@@ -130,7 +149,6 @@ impl Replica {
             }
             // `apply_entry` has kept only the answers that this replica must give.
             queue_replies(self.shard, &self.answers, |_| true, replies);
-            *budget = budget.saturating_sub(cost);
             ahead -= 1;
             last = Some(entry.index);
         }
@@ -235,37 +253,38 @@ impl Replica {
     }
 }
 
-/// Applies one entry behind an unwind boundary (P13), and replaces `answers` with the outcomes for
-/// the origins that `is_answered` accepts. Charges the entry's cost to this thread.
+/// Applies one entry behind an unwind boundary (P13), or pauses it above `elements_max`. Adds the
+/// outcomes for the origins that `is_answered` accepts. Charges the entry's cost to this thread.
 #[inline]
 pub(crate) fn apply_entry(
     machine: &mut Machine,
     entry: &Entry,
+    elements_max: usize,
     is_answered: impl Fn(Origin) -> bool,
     answers: &mut Answers,
 ) -> Applied {
-    answers.clear();
     let had_transactions = machine.has_open_transactions();
     let expired_before = machine.expired();
     let evicted_before = machine.evicted();
-    // Both counters of work are reset, since earlier reads and scripts' trials are no part of this
-    // entry's cost.
-    take_work();
+    // The work of a script's trial is no part of this entry's cost.
     machine.take_computed();
-    let apply = || machine.apply_for(entry.index.0, payload_of(entry), is_answered, answers);
-    let failure = match catch_unwind(AssertUnwindSafe(apply)) {
-        Ok(Ok(())) => None,
-        Ok(Err(diverged)) => Some(Fault::Diverged(diverged.to_string())),
-        Err(panic) => Some(Fault::Panic(panic_text(panic.as_ref()))),
+    let payload = payload_of(entry);
+    let apply = || machine.try_apply(entry.index.0, payload, elements_max, is_answered, answers);
+    let (is_paused, failure) = match catch_unwind(AssertUnwindSafe(apply)) {
+        Ok(Ok(is_done)) => (!is_done, None),
+        Ok(Err(diverged)) => (false, Some(Fault::Diverged(diverged.to_string()))),
+        Err(panic) => (false, Some(Fault::Panic(panic_text(panic.as_ref())))),
     };
     let expired = machine.expired() - expired_before;
     let evicted = machine.evicted() - evicted_before;
     let computed_bytes = machine.take_computed();
     let copied_bytes = machine.take_padded();
-    let cost_bytes = entry.payload.len() + ENTRY_COST_BYTES + computed_bytes + copied_bytes;
+    // The job is charged for the payload.
+    let payload_bytes = if is_paused { 0 } else { entry.payload.len() };
+    let cost_bytes = payload_bytes + ENTRY_COST_BYTES + computed_bytes + copied_bytes;
     let replay_bytes = computed_bytes + copied_bytes / COPIED_BYTES_PER_BYTE;
     charge(cost_bytes as u64 * WORK_PER_BYTE);
-    Applied { had_transactions, expired, evicted, cost_bytes, replay_bytes, failure }
+    Applied { had_transactions, expired, evicted, cost_bytes, replay_bytes, failure, is_paused }
 }
 
 /// The bytes of an entry for the table. Raft's own entries have none, but the table still counts

@@ -1,8 +1,9 @@
 //! Lends a shard's table to a job for one heavy entry or read (P15), or for its indexes (P39).
 //!
 //! While the table is away, the replica applies, serves and proposes nothing; its Raft core keeps
-//! voting, acknowledging and sending heartbeats. A table leaves only after the end of a turn, so
-//! between two jobs snapshots and blocked clients get a turn with the table.
+//! voting, acknowledging and sending heartbeats. A table leaves when its entry pauses, or else
+//! after the end of a turn. No entry follows a job's entry in the same turn (`apply_budget.rs`), so
+//! between two jobs reads, snapshots and blocked clients get a turn with the table.
 //!
 //! Invariant: nothing is applied between the checks of a read and the job that serves the read.
 //!
@@ -47,11 +48,20 @@ pub struct TableJob {
 /// The work of a job. The options are empty until the job has run.
 #[derive(Debug)]
 enum Task {
-    Apply { entry: Entry, watch: Watch, answers: Answers, applied: Option<Applied> },
+    Apply { paused: PausedEntry, watch: Watch, applied: Option<Applied> },
     Read(HeavyReads),
     Search(Box<HeavySearch>),
     Index,
     Trial(TrialRun, Option<Result<TrialVerdict, String>>),
+}
+
+/// An entry that the event loop has left to a job.
+#[derive(Debug)]
+pub(super) struct PausedEntry {
+    pub(super) entry: Entry,
+    /// The answers and the figures of the part that the event loop has applied, if any.
+    pub(super) answers: Answers,
+    pub(super) begun: Option<Applied>,
 }
 
 /// The result of a job, once its replica has the table back.
@@ -67,12 +77,20 @@ pub(crate) enum JobResult {
 /// The stand-in for a table that is away.
 #[derive(Debug)]
 pub struct Offloaded {
-    /// The number of the job that has the table.
-    job: u64,
+    holder: Holder,
     /// The table's figures when the table left.
     pub(crate) figures: TableStats,
     /// The changes to make when the table returns.
     deferred: Vec<TableChange>,
+}
+
+/// The place of a table that is away.
+#[derive(Debug)]
+enum Holder {
+    /// The table waits for the job that resumes its entry. It may hold half a transaction.
+    Paused(Box<(Box<Machine>, PausedEntry)>),
+    /// The number of the job that has the table.
+    Job(u64),
 }
 
 /// The sizes and counters of a table, for status reports and for planning.
@@ -115,9 +133,10 @@ impl TableJob {
     /// Applies the entry, executes the reads, updates the indexes, or tries the script.
     pub fn run(&mut self) {
         match &mut self.task {
-            Task::Apply { entry, watch, answers, applied } => {
+            Task::Apply { paused: PausedEntry { entry, answers, begun }, watch, applied } => {
                 // The job can't know who will need replies when it ends, so it keeps all.
-                *applied = Some(watch.apply_in_job(&mut self.machine, entry, answers));
+                let rest = watch.apply_in_job(&mut self.machine, entry, answers);
+                *applied = Some(rest.after(begun.take()));
                 // Entries go before the indexes, so a series of heavy entries would starve them.
                 // Hence this job updates the indexes too.
                 if applied.as_ref().is_some_and(|applied| applied.failure.is_none()) {
@@ -158,11 +177,13 @@ impl TableJob {
 }
 
 impl Replica {
-    /// Whether the table is here, and a heavy read or entry, a trial or an index waits for a job.
+    /// Whether a paused entry, a heavy read, a trial or an index waits for a job that could begin.
     pub fn needs_job(&self) -> bool {
+        if let State::Offloaded(away) = &self.state {
+            return matches!(away.holder, Holder::Paused(_));
+        }
         let has_trial = self.lead.as_ref().is_some_and(|lead| lead.trials.needs_job());
-        (self.heavy_entry.is_some() || self.has_heavy_reads() || has_trial || self.needs_index_job)
-            && self.machine().is_some()
+        (self.has_heavy_reads() || has_trial || self.needs_index_job) && self.machine().is_some()
     }
 
     /// Whether the replica leads and has long work, of which its node then tells the others: a job,
@@ -181,7 +202,10 @@ impl Replica {
 
     /// The number of the job that has the table, if one has.
     pub fn job(&self) -> Option<u64> {
-        if let State::Offloaded(away) = &self.state { Some(away.job) } else { None }
+        match &self.state {
+            State::Offloaded(Offloaded { holder: Holder::Job(number), .. }) => Some(*number),
+            _ => None,
+        }
     }
 
     /// Whether the leader has checked heavy reads, which must see the present state.
@@ -233,7 +257,7 @@ impl Replica {
             away.deferred.into_iter().for_each(|change| self.state.change_table(change));
         }
         match task {
-            Task::Apply { entry, answers, applied, .. } => {
+            Task::Apply { paused: PausedEntry { entry, answers, .. }, applied, .. } => {
                 let applied = applied.expect(HAS_RUN);
                 let done = self.finish_heavy_entry(facts, io, &entry, (applied, &answers), replies);
                 JobResult::Applied(done.map(|()| entry.index))
@@ -257,8 +281,17 @@ impl Replica {
         }
     }
 
+    /// Sets the table aside until a job resumes its entry.
+    pub(super) fn pause(&mut self, paused: PausedEntry) {
+        let figures = self.table_figures();
+        let State::Serving(machine) = std::mem::replace(&mut self.state, State::Halted) else {
+            unreachable!("only a replica with its table applies an entry")
+        };
+        let holder = Holder::Paused(Box::new((machine, paused)));
+        self.state = State::Offloaded(Offloaded { holder, figures, deferred: Vec::new() });
+    }
+
     /// Gives the table to a new job, for the most urgent waiting work; `None` if no work waits.
-    /// Reads go first. They can't starve the entry: later reads wait until it is applied.
     ///
     /// The caller must have checked [`Replica::needs_job`], and never uses a `number` twice.
     pub(crate) fn start_table_job(
@@ -266,17 +299,23 @@ impl Replica {
         number: u64,
         scans: &mut Scans,
     ) -> Option<Box<TableJob>> {
-        let task = self.take_task(scans)?;
-        let away = Offloaded { job: number, figures: self.table_figures(), deferred: Vec::new() };
-        let State::Serving(mut machine) =
-            std::mem::replace(&mut self.state, State::Offloaded(away))
-        else {
-            unreachable!("only a replica with its table needs a job")
+        let holder = Holder::Job(number);
+        let (machine, task) = if let State::Offloaded(away) = &mut self.state {
+            let Holder::Paused(paused) = std::mem::replace(&mut away.holder, holder) else {
+                unreachable!("a table has one job at a time")
+            };
+            let (machine, paused) = *paused;
+            (machine, Task::Apply { paused, watch: self.watch.clone(), applied: None })
+        } else {
+            let task = self.take_task(scans)?;
+            let away = Offloaded { holder, figures: self.table_figures(), deferred: Vec::new() };
+            let State::Serving(machine) =
+                std::mem::replace(&mut self.state, State::Offloaded(away))
+            else {
+                unreachable!("only a replica with its table needs a job")
+            };
+            (machine, task)
         };
-        let is_tracked = self.lead.as_ref().is_some_and(|lead| lead.trackers.has_any());
-        if is_tracked && matches!(task, Task::Apply { .. }) {
-            machine.record_changed_keys();
-        }
         Some(Box::new(TableJob { shard: self.shard, number, machine, task, is_behind: false }))
     }
 
@@ -289,10 +328,6 @@ impl Replica {
             }
             return Some(Task::Read(reads));
         }
-        if let Some(entry) = self.heavy_entry.take() {
-            let watch = self.watch.clone();
-            return Some(Task::Apply { entry, watch, answers: Answers::default(), applied: None });
-        }
         if let Some(trial) = self.lead.as_mut().and_then(|lead| lead.trials.take_run()) {
             return Some(Task::Trial(trial, None));
         }
@@ -301,6 +336,17 @@ impl Replica {
 }
 
 impl State {
+    /// Returns the cleared table, unless a job has it or there is none.
+    pub(super) fn into_garbage(self) -> Option<Machine> {
+        let mut machine = match self {
+            Self::Serving(machine) => machine,
+            Self::Offloaded(Offloaded { holder: Holder::Paused(paused), .. }) => paused.0,
+            Self::Offloaded(_) | Self::Loading { .. } | Self::Halted => return None,
+        };
+        machine.clear();
+        Some(*machine)
+    }
+
     /// Makes a change to the table now, or when the table returns from its job.
     pub(crate) fn change_table(&mut self, change: TableChange) {
         match (self, change) {

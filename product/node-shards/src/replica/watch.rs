@@ -2,7 +2,7 @@
 //!
 //! A note costs a system call, so a replica *watches* only some entries:
 //!
-//! - each entry that a job applies;
+//! - each entry that a job applies or resumes;
 //! - after a crash, the entries of its log, and some more;
 //! - the suspects and the entries with a skipped request, with all entries before them;
 //! - the entries whose state hash a skip has made worthless.
@@ -84,21 +84,27 @@ impl Watch {
         self.suspects_all || self.notes.read(self.shard, |it| it.suspects.contains(&entry.index.0))
     }
 
-    /// Like [`apply_entry`], under a note. Also returns the skipped requests that the entry has
-    /// refused. After its last entry, the caller calls [`Watch::store_note`].
+    /// Applies a whole entry under a note, and answers nobody. Also returns the skipped requests
+    /// that the entry has refused. After its last entry, the caller calls [`Watch::store_note`].
+    pub fn replay(&self, machine: &mut Machine, entry: &Entry) -> (Applied, Vec<RequestKey>) {
+        self.try_apply(machine, entry, usize::MAX, |_| false, &mut Answers::default())
+    }
+
+    /// Like [`apply_entry`], under a note. Also returns the refused requests.
     #[cold]
-    pub fn apply(
+    pub(super) fn try_apply(
         &self,
         machine: &mut Machine,
         entry: &Entry,
+        elements_max: usize,
         is_answered: impl Fn(Origin) -> bool,
         answers: &mut Answers,
     ) -> (Applied, Vec<RequestKey>) {
         self.notes.begin(self.shard, entry.index.0, None);
         machine.replace_witness(self.witness(entry));
-        let applied = apply_entry(machine, entry, is_answered, answers);
+        let applied = apply_entry(machine, entry, elements_max, is_answered, answers);
         let refused = machine.replace_witness(None).map_or_default(|witness| witness.refused);
-        if applied.failure.is_none() {
+        if applied.failure.is_none() && !applied.is_paused {
             self.notes.end(self.shard, entry.index.0);
         }
         (applied, refused)
@@ -112,7 +118,7 @@ impl Watch {
         answers: &mut Answers,
     ) -> Applied {
         let _turn = self.is_suspect(entry).then(|| self.notes.take_suspects_turn());
-        let (applied, _) = self.apply(machine, entry, |_| true, answers);
+        let (applied, _) = self.try_apply(machine, entry, usize::MAX, |_| true, answers);
         self.store_note();
         applied
     }

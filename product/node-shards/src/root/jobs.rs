@@ -37,6 +37,7 @@ impl Shards {
         };
         match replica.finish_job(facts, io, job, &mut self.replies, now.time) {
             JobResult::Applied(applied) => {
+                self.apply_budget.rest(shard);
                 let mut effects = self.effect_pool.pop().unwrap_or_default();
                 self.on_applied(facts, io, shard, applied.map(Some), &mut effects, now);
                 self.execute_effects(facts, io, shard, effects, now);

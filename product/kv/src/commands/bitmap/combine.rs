@@ -14,7 +14,8 @@ use flotilla_resp::encode;
 use crate::args::Args;
 use crate::execute::options::Keyword;
 use crate::execute::{
-    BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, check_work, record_work, reserve,
+    BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, check_work, event_loop::check_step, record_work,
+    reserve,
 };
 use crate::level::Gate;
 use crate::limits::SOURCE_BYTES_MAX;
@@ -169,6 +170,7 @@ pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     if has_pieces {
         check_work(total / BYTES_PER_ELEMENT)?;
     } else {
+        check_step(total / BYTES_PER_ELEMENT)?;
         record_work(total / BYTES_PER_ELEMENT);
     }
     reserve(longest)?;

@@ -18,7 +18,8 @@ mod content;
 use crate::execute::number::integer;
 use crate::execute::options::{Keyword, Unit};
 use crate::execute::{
-    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, json_bytes_max, reply_max, work_max,
+    ELEMENT_BYTES, Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, event_loop::check_step,
+    json_bytes_max, reply_max, work_max,
 };
 use crate::values::Value;
 use crate::values::serialize::{Excess, Serializer, Server};
@@ -140,6 +141,8 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     if ttl < 0 {
         return Err(NEGATIVE_TTL);
     }
+    // A compressed payload shows its work only as it is read.
+    check_step(call.arg(3).len() / ELEMENT_BYTES)?;
     let mut payload = open(call.arg(3), call.level()).ok_or(BAD_CHECKSUM)?;
     // A quiet command (`args.rs`) carries a value of another shard. That shard may have committed
     // already, while this entry's leader had yet to learn of the feature level. So such a JSON

@@ -13,6 +13,7 @@ pub(crate) mod sort;
 pub(super) mod table;
 pub(crate) mod whole;
 
+use crate::execute::event_loop::{FRESH_BYTES_PER_ELEMENT, reserve_work};
 use crate::execute::number::integer;
 use crate::execute::strings::check_read;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
@@ -63,8 +64,10 @@ pub(crate) fn memory_usage(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(),
 pub(crate) fn digest(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match call.entry(call.arg(2)) {
         Some(entry) => {
-            StringView::of(entry.value)
-                .map_or(Ok(()), |string| check_read(string, string.len()))?;
+            match StringView::of(entry.value) {
+                Some(string) => check_read(string, string.len())?,
+                None => reserve_work(entry.value.bytes() as usize / FRESH_BYTES_PER_ELEMENT)?,
+            }
             encode::bulk(out, format!("{:016x}", entry.value.contents_digest()));
         }
         None => encode::null(out),

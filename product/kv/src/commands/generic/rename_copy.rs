@@ -9,6 +9,7 @@
 //! keys share its tree, copy on write. Two keys may be in different slots, but this shard owns or
 //! has borrowed both. `SWAPDB` runs in every shard.
 
+use crate::execute::memory::reserve_shared;
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{
@@ -80,8 +81,9 @@ pub(crate) fn copy(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let is_free = may_replace || call.entry_of(new_key, target).is_none();
     let copy = match call.source(key) {
         Some(source) if is_free => {
-            // A shared tree counts in full, since any later write may copy a part of it.
-            reserve(source.value.bytes() as usize)?;
+            let copied_bytes = source.value.text_bytes();
+            reserve(copied_bytes)?;
+            reserve_shared((source.value.bytes() as usize).saturating_sub(copied_bytes))?;
             Some(KeyCopy::new(new_key, source))
         }
         _ => None,
@@ -138,7 +140,7 @@ fn database(text: &[u8]) -> Result<u8, Failure> {
 }
 
 /// The work of copying a value, in elements. A tree is shared, and costs nothing.
-pub(super) fn work_of_copy(value: Value<'_>) -> usize {
+fn work_of_copy(value: Value<'_>) -> usize {
     value.text_bytes() / BYTES_PER_ELEMENT
 }
 

@@ -18,7 +18,7 @@ use crate::command::entry_of;
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{
-    Failure, Lookup, ReadCall, WriteCall, check_work, reply_max, reserve, work_max,
+    Failure, Lookup, ReadCall, WriteCall, check_work, reply_max, reserve, reserve_work, work_max,
 };
 use crate::keyspace::{Entry, Keyspace};
 use crate::level::{Gate, is_gate_open};
@@ -268,6 +268,7 @@ impl<'a> Source<'a> {
         if sorted.len().saturating_mul(order.get.len()) > work_max() {
             return Err(Failure::TooMuchWork);
         }
+        reserve_work(sorted.len() * order.get.len())?;
         for element in sorted {
             if order.get.is_empty() {
                 visitor(Some(element))?;

@@ -13,8 +13,8 @@
 use super::{dump, expiry, object, rename_copy, sort, whole};
 use crate::args::Args;
 use crate::command::{
-    Category, Combine, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Local,
-    Merge, Role, Route, Run, Shipping, Spec,
+    Category, Combine, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Merge,
+    Role, Route, Run, Shipping, Spec,
 };
 use crate::commands::string::range::copy_padding;
 use crate::commands::{NODE, READ, READ_MANY, WRITE, WRITE_MANY, generic};
@@ -83,7 +83,6 @@ const SORT: Spec = Spec {
     difference: "On the cluster port, keys that `BY` and `GET` refer to must be in the same shard \
                  as the sorted key. Strings are compared byte by byte regardless of locale, and \
                  so are elements with equal weights.",
-    cost: Cost::Values,
     has_long_reply: Some(sort::has_no_destination),
     effect: Effect::Value,
     run: Run::Write(sort::sort),
@@ -171,7 +170,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "source destination [DB destination-db] [REPLACE]",
         since: "6.2.0",
         complexity: "O(1) for a large collection or a long string",
-        cost: Cost::Copy,
         run: Run::Write(rename_copy::copy),
         role: Role::Copy,
         events: Events::Each(Event::Change("copy_to")),
@@ -204,7 +202,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      Redis 7.4, and a stream that uses newer features needs Redis 7.0, 7.2, 8.6 or \
                      8.8. A stream with a field or value of exactly 16,378 or 2,097,146 bytes \
                      needs Redis 8.8.",
-        cost: Cost::Values,
         run: Run::Read(dump::dump),
         ..READ_KEY
     },
@@ -255,7 +252,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         family: Family::Generic,
         complexity: "O(N) in the number of keys",
-        cost: Cost::Shard,
+        role: Role::ListKeys,
         run: Run::Read(whole::keys),
         route: Route::EveryShard(Merge::Combine(Combine::Concat)),
         ..NODE
@@ -268,7 +265,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key db",
         since: "1.0.0",
         level: 1,
-        work_by_options: Some(|_, value| Some(rename_copy::work_of_copy(value))),
         run: Run::Write(rename_copy::move_key),
         role: Role::Move,
         shipping: Shipping::Renaming,
@@ -352,7 +348,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         summary: "Renames a key, overwriting any key with the new name.",
         since: "1.0.0",
-        cost: Cost::Copy,
         has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::rename),
         events: Events::ByArguments(rename_event),
@@ -367,7 +362,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         categories: &[Category::Keyspace, Category::Write, Category::Fast],
         summary: "Renames a key, unless a key with the new name exists.",
         since: "1.0.0",
-        cost: Cost::Copy,
         has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::renamenx),
         events: Events::ByArguments(rename_event),
@@ -387,7 +381,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the size of the value",
         difference: "Reads the values of Redis 5 to 8 and of Valkey 7 to 9, except for arrays and \
                      modules other than JSON. `IDLETIME` and `FREQ` are validated but ignored.",
-        cost: Cost::Payload,
+        role: Role::Restore,
         effect: Effect::Value,
         run: Run::Write(dump::restore),
         events: Events::Each(Event::Change("restore")),
@@ -407,7 +401,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(1) a call, O(N) in the number of keys for all pages",
         difference: "A cursor encodes a hash slot and a key hash, so it stays valid on every node \
                      and after a failover. `COUNT` is capped at 1,000,000.",
-        cost: Cost::Page,
         run: Run::Read(whole::scan),
         route: Route::Scan,
         ..NODE
@@ -430,7 +423,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
                  [ASC | DESC] [ALPHA]",
         since: "7.0.0",
-        cost: Cost::Values,
         run: Run::Read(sort::sort_ro),
         events: Events::None,
         ..SORT

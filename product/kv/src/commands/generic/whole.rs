@@ -20,7 +20,7 @@ use crate::execute::options::Keyword;
 use crate::execute::pages::PageSize;
 use crate::execute::{
     Failure, ReadCall, UNDONE_KEY_BYTES, WriteCall, check_lowered_limit, check_work, record_work,
-    reply_max, reserve,
+    reply_max, reserve, reserve_work, spend,
 };
 use crate::feed::is_flush_by_key;
 use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
@@ -29,12 +29,15 @@ use crate::live_documents::INDEXED_DATABASE;
 use crate::parse::{Glob, until_nul};
 use crate::scope::SlotSet;
 use flotilla_resp::encode;
-use flotilla_shard::Slot;
+use flotilla_shard::{SLOTS, Slot};
 
 use crate::level::Gate;
 
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
+
+/// The work of a walk through the tables of all slots.
+const WALK_ELEMENTS: usize = SLOTS as usize;
 
 /// `DBSIZE`
 pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -98,6 +101,9 @@ fn begin_flush(call: &mut WriteCall<'_>, databases: Range<u8>) -> Result<(), Fai
     if !has_flush_options(call.args, call.args.len() - 1 - usize::from(is_by_key)) {
         return Err(Failure::Syntax);
     }
+    if is_by_key && call.state.keyspace.has_readers() {
+        reserve_work(call.state.keyspace.len() as usize)?;
+    }
     call.state.keyspace.note_flush();
     if is_by_key {
         call.state.keyspace.feed_removal_of_all(databases);
@@ -150,7 +156,10 @@ fn list_keys(
     check_lowered_limit(call.keyspace.len() as usize)?;
     if Gate::LongCommands.is_open(call.level()) {
         check_work(call.keyspace.len() as usize)?;
+    } else {
+        spend(call.keyspace.len() as usize);
     }
+    spend(WALK_ELEMENTS);
     let mut listed = KeyList::default();
     call.keyspace.keys_in(call.args.database(), slots, call.scope.now_ms, &mut |key| {
         if !listed.is_too_long() && pattern.matches(key) {
@@ -177,6 +186,7 @@ pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     let size = PageSize::of(page.count, level);
     let (keys, _expiring) = call.keyspace.database_len(database);
     size.check(keys as usize)?;
+    spend(WALK_ELEMENTS + size.count.min(keys as usize));
     let mut listed = KeyList::default();
     let owned = |slot| page.skips_other_shards || call.scope.owned.contains(slot);
     let slots = page.slots.as_ref().unwrap_or(SlotSet::all());
@@ -237,7 +247,7 @@ pub(crate) fn keys_in_slot(
 const DRAWS_MAX: usize = 100;
 
 /// The work of one draw, in elements: a draw sums up the keys of half of the slots.
-pub(crate) const DRAW_ELEMENTS: usize = 1_024;
+const DRAW_ELEMENTS: usize = 1_024;
 
 /// `RANDOMKEY`: replies with the shard's number of keys, a random number and a random key.
 /// [`Merge::Choose`](crate::command::Merge::Choose) uses these to choose among shards.
@@ -263,6 +273,8 @@ fn draw_key(call: &ReadCall<'_>, slots: &SlotSet, out: &mut Vec<u8>) {
     let drawn = (0..DRAWS_MAX.min(keys as usize)).find_map(|_| {
         if is_counted {
             record_work(DRAW_ELEMENTS);
+        } else {
+            spend(DRAW_ELEMENTS);
         }
         call.keyspace.key_at(database, slots, random.below(keys as usize), now_ms)
     });

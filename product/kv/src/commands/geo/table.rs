@@ -8,7 +8,7 @@
 
 use super::search;
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Run, Spec,
+    Category, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Run, Spec,
 };
 use crate::commands::{READ, WRITE, geo};
 
@@ -90,7 +90,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "3.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
-        cost: Cost::Values,
         effect: Effect::Value,
         run: Run::Write(search::georadius),
         events: Events::Each(Event::Change("georadiusstore")),
@@ -104,7 +103,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "3.2.10",
         complexity: "O(N + log M) for N places in the cells around the shape",
-        cost: Cost::Values,
         run: Run::Read(search::georadius_ro),
         ..READ_GEO
     },
@@ -118,7 +116,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "3.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
-        cost: Cost::Values,
         effect: Effect::Value,
         run: Run::Write(search::georadiusbymember),
         events: Events::Each(Event::Change("georadiusstore")),
@@ -132,7 +129,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "3.2.10",
         complexity: "O(N + log M) for N places in the cells around the shape",
-        cost: Cost::Values,
         run: Run::Read(search::georadiusbymember_ro),
         ..READ_GEO
     },
@@ -145,7 +141,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         since: "6.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
-        cost: Cost::Values,
         run: Run::Read(search::geosearch),
         ..READ_GEO
     },
@@ -162,7 +157,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
-        cost: Cost::Values,
         effect: Effect::Value,
         run: Run::Write(search::geosearchstore),
         events: Events::Destination(1, "geosearchstore"),

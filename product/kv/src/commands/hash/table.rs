@@ -7,11 +7,9 @@
 //! expiry or their rounding could differ there.
 
 use super::with_expiry;
-use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Run, Shipping, Spec,
-};
+use crate::command::{Category, Effect, Event, Events, Family, Flag, KeyFlag, Run, Shipping, Spec};
 use crate::commands::string::counter;
-use crate::commands::{READ, WRITE, hash, page_work};
+use crate::commands::{READ, WRITE, hash};
 
 const READ_HASH: Spec = Spec {
     family: Family::Hash,
@@ -133,7 +131,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Returns all fields and values of a hash.",
         since: "2.0.0",
-        cost: Cost::Values,
         run: Run::Read(hash::hgetall),
         ..READ_WHOLE
     },
@@ -186,7 +183,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Returns all field names of a hash.",
         since: "2.0.0",
-        cost: Cost::Values,
         run: Run::Read(hash::hkeys),
         ..READ_WHOLE
     },
@@ -272,7 +268,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N) in the number of fields given",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(hash::hrandfield),
         ..READ_WHOLE
     },
@@ -285,7 +280,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) in the number of fields for all pages",
         run: Run::Read(hash::hscan),
-        work_by_options: Some(page_work),
         ..READ_WHOLE
     },
     Spec {
@@ -346,7 +340,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Returns all values of a hash.",
         since: "2.0.0",
-        cost: Cost::Values,
         run: Run::Read(hash::hvals),
         ..READ_WHOLE
     },

@@ -17,7 +17,7 @@ pub(super) mod table;
 mod sketch;
 
 use super::string::range::write_part;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reserve_work};
 use crate::limits::SOURCE_BYTES_MAX;
 use crate::values::StringView;
 use flotilla_resp::encode;
@@ -33,6 +33,9 @@ fn corrupted(_: Corrupted) -> Failure {
 fn open(string: StringView<'_>) -> Result<Sketch<'_>, Failure> {
     string.short_text().and_then(Sketch::open).ok_or(NO_SKETCH)
 }
+
+/// The work of merging one sketch.
+const SKETCH_ELEMENTS: usize = 64;
 
 /// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.
 const KEYS_MAX: usize = SOURCE_BYTES_MAX / REGISTERS;
@@ -136,6 +139,7 @@ fn union_of<'a>(
             Failure::TooMuchWork
         });
     }
+    reserve_work(keys.len() * SKETCH_ELEMENTS)?;
     let mut union = Registers::default();
     let mut is_dense = false;
     for key in keys {

@@ -17,7 +17,6 @@
 //! A write builds the new document and its reply before it stores anything, so a failed command
 //! changes nothing. A key keeps its expiry through every write.
 
-pub(crate) mod estimate;
 pub(crate) mod table;
 
 mod arrays;
@@ -114,7 +113,7 @@ impl<'a> PathArgument<'a> {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
-            // Only the memory lowers that limit (`work.rs`).
+            // The memory or the event loop has lowered that limit (`work.rs`).
             Error::TooLong(bytes_max) if bytes_max < json_bytes_max() => Self::NeedsMemory,
             error => Self::Rejected(format!("ERR {error}").into_bytes()),
         }

@@ -7,9 +7,9 @@
 //! match many values. `effect` says how a Redis replica repeats a write. By default the replica
 //! gets the command itself. With `Effect::JsonSets` it gets `JSON.SET` commands.
 
-use super::{arrays, estimate, get, inspect, may_match_many, scalars, set, work};
+use super::{arrays, get, inspect, may_match_many, scalars, set, work};
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Local, Route, Run, Spec,
+    Category, Effect, Event, Events, Family, Flag, KeyFlag, Local, Route, Run, Spec,
 };
 use crate::commands::{NODE, READ};
 use crate::level::Gate;
@@ -23,7 +23,6 @@ const READ_JSON: Spec = Spec {
     syntax: "key [path]",
     since: "1.0.0",
     complexity: "O(N) in the size of the values that the path selects or tests",
-    cost: Cost::Paths,
     ..READ
 };
 
@@ -128,7 +127,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Refuses a position that is no integer.",
         key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         has_long_reply: Some(|_| true),
-        bytes_in_match: Some(estimate::bytes_of_pop),
         run: Run::Write(arrays::pop),
         events: Events::Each(Event::Change("json.arrpop")),
         ..WRITE_JSON
@@ -178,7 +176,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key path value",
         since: "2.6.0",
         has_long_reply: None,
-        bytes_in_match: Some(estimate::bytes_of_merge),
         run: Run::Write(set::merge),
         events: Events::Each(Event::Change("json.merge")),
         ..GROW_JSON

@@ -5,16 +5,14 @@ mod pieces;
 use flotilla_json::{DEPTH_MAX, FLAT_BYTES_MAX};
 use flotilla_shard::{SLOTS, Slot, slot_of};
 
-use crate::command::table_version;
+use crate::execute::event_loop::limit_entry;
 use crate::execute::lending::LentValue;
-use crate::execute::{compound, padding, take_work};
+use crate::execute::{is_paused, padding, take_work};
 use crate::feed::{Cursor, Page, Tag, take_item};
 use crate::keyspace::FeedTerms;
 use crate::level::Gate;
 use crate::values::json::ELEMENT_BYTES;
-use crate::{
-    ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer, Scope, SlotSet,
-};
+use crate::{ArgsBuf, Machine, Restorer, Scope, SlotSet};
 
 const LEVEL: u8 = Gate::Json.level();
 
@@ -47,15 +45,13 @@ fn run(machine: &mut Machine, line: &str) -> String {
     run_within(machine, &command(line), usize::MAX).expect("there is no limit")
 }
 
-/// Whether an entry with this command on `key` is estimated above so many elements.
-fn is_heavy(machine: &Machine, key: &str, args: &ArgsBuf, elements: usize) -> bool {
-    let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
-    let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
-    let mut chunk = ChunkWriter::begin(&head);
-    chunk.push(1, slot_of(key.as_bytes()).0, 0, false, args.as_args());
-    let mut entry = EntryWriter::new(table_version(LEVEL), 1, None);
-    entry.push_chunk(&chunk.finish());
-    machine.is_heavy(&entry.finish(), elements)
+/// Whether a command pauses an entry that may process so many elements. A command that does not
+/// pause is executed.
+fn is_heavy(machine: &mut Machine, args: &ArgsBuf, elements: usize) -> bool {
+    limit_entry(elements, || {
+        run_within(machine, args, usize::MAX);
+        is_paused()
+    })
 }
 
 /// The effects of a command on the document `k`. Asserts that they repeat the command.
@@ -174,7 +170,7 @@ fn commands_on_a_long_document_leave_the_event_loop() {
     for (key, is_long) in [("short", false), ("long", true)] {
         for line in ["JSON.SET key $[0] 2", "JSON.DEL key $[?(@>5)]", "JSON.ARRLEN key"] {
             let args = command(&line.replace("key", key));
-            assert_eq!(is_heavy(machine, key, &args, ELEMENTS), is_long, "{line}");
+            assert_eq!(is_heavy(machine, &args, ELEMENTS), is_long, "{line}");
             assert_eq!(run_within(machine, &args, ELEMENTS).is_none(), is_long, "{line}");
         }
     }
@@ -189,18 +185,15 @@ fn commands_that_multiply_their_work_leave_the_event_loop() {
     let machine = &mut machine_at(LEVEL);
     run(machine, &format!("JSON.SET k $ [{}1]", "1,".repeat(1_000)));
     for (line, is_long) in [
+        (r#"JSON.SET k $[*] "text""#, true),
         (r#"JSON.MERGE k $[0] {"text":null}"#, false),
         (r#"JSON.MERGE k $[*] {"text":null}"#, true),
         ("JSON.DEL k $[?(@==2)]", false),
         ("JSON.DEL k $[?(@==$)]", true),
         ("JSON.TYPE k $[?(@=='text')]", true),
     ] {
-        let alone = command(&line.replace("text", &"x".repeat(1_000)));
-        let mut packed = compound::begin(true, 0);
-        compound::add(&mut packed, b"k", alone.as_args());
-        for args in [alone, packed] {
-            assert_eq!(is_heavy(machine, "k", &args, ELEMENTS), is_long, "{line}");
-        }
+        let args = command(&line.replace("text", &"x".repeat(1_000)));
+        assert_eq!(is_heavy(machine, &args, ELEMENTS), is_long, "{line}");
     }
 }
 

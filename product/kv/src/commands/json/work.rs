@@ -17,7 +17,9 @@ use flotilla_json::{BYTES_MAX, Budget, Document, Edit, Edited, Error, Node, Stor
 use super::{PathArgument, may_match_many};
 use crate::args::Args;
 use crate::commands::string::range::copy_padding;
-use crate::execute::{Failure, json_bytes_max, memory, record_work, reserve, work_max};
+use crate::execute::{
+    Failure, event_loop, json_bytes_max, memory, record_work, require_job, reserve, work_max,
+};
 use crate::values::json::ELEMENT_BYTES;
 
 /// New text exists in the edit, in the copied parts of the document, and in their pieces.
@@ -80,14 +82,22 @@ impl Work {
             // leader has learned of that level, and the document must stay editable.
             Stored::Pieces(_) => BYTES_MAX,
         };
-        let affordable_bytes = document.text_len() + memory::bytes_left() / TEXT_COPIES;
+        let inline_bytes = event_loop::limit().saturating_mul(ELEMENT_BYTES);
+        let growth_bytes = inline_bytes.min(memory::bytes_left() / TEXT_COPIES);
+        let affordable_bytes = document.text_len() + growth_bytes;
         let mut edit = Edit::new(document, bytes_max.min(affordable_bytes));
         let result = change(&mut edit, self);
         // A failed edit counts too, or a script could repeat the edit for hours.
         self.add(edit.copied_bytes())?;
-        let result = result?;
-        reserve((TEXT_COPIES - 1) * edit.copied_bytes())?;
-        Ok((result, edit.finish()?))
+        let edited = result.and_then(|result| {
+            reserve((TEXT_COPIES - 1) * edit.copied_bytes())?;
+            Ok((result, edit.finish()?))
+        });
+        // The limit of the event loop may be the cause. Only a job can tell.
+        if matches!(edited, Err(Failure::NeedsMemory)) {
+            require_job()?;
+        }
+        edited
     }
 
     /// Runs a step on texts of `len` bytes, and stops the step at the command's limit.

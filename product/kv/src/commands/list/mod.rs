@@ -263,7 +263,7 @@ pub(crate) fn ltrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 
 /// The number of elements that `LTRIM` visits in a list of `len` elements: at each border of the
 /// kept range, those on its shorter side.
-pub(crate) fn trimming_work(len: usize, start: i64, stop: i64) -> usize {
+fn trimming_work(len: usize, start: i64, stop: i64) -> usize {
     let kept = range(len, start, stop);
     let through = |border: usize| border.min(len - border);
     through(kept.start) + through(kept.end)

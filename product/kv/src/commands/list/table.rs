@@ -12,14 +12,11 @@
 
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping,
-    Spec, Timeout,
+    Category, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping, Spec,
+    Timeout,
 };
 use crate::commands::{READ, WRITE, list};
 use crate::execute::timeout;
-use crate::parse::parse_i64;
-use crate::values::Value;
-use crate::values::list::rows_of;
 
 const READ_LIST: Spec = Spec {
     family: Family::List,
@@ -117,7 +114,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N+M) in the number of keys and of elements given",
         timeout: Timeout::First,
         argument_error: Some(list::blocking::blmpop_error),
-        cost: Cost::Count,
         effect: Effect::ListEnds,
         run: Run::Write(list::blocking::blmpop),
         events: Events::ByArguments(lmpop_event),
@@ -172,7 +168,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key BEFORE|AFTER pivot element",
         since: "2.2.0",
         complexity: "O(N) in the elements before the pivot",
-        cost: Cost::Values,
         run: Run::Write(list::linsert),
         events: Events::Each(Event::Change("linsert")),
         shipping: Shipping::Command,
@@ -214,7 +209,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(N+M) in the number of keys and of elements given",
         argument_error: Some(list::lmpop_error),
-        cost: Cost::Count,
         effect: Effect::ListEnds,
         run: Run::Write(list::lmpop),
         events: Events::ByArguments(lmpop_event),
@@ -224,7 +218,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lpop",
         summary: "Removes and returns elements from the head of a list.",
-        cost: Cost::Count,
         run: Run::Write(list::lpop),
         events: Events::Each(Event::Shrink("lpop")),
         shipping: Shipping::Trim(&[b"LTRIM", b"1", b"-1"]),
@@ -237,7 +230,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key element [RANK rank] [COUNT count] [MAXLEN len]",
         since: "6.0.6",
         complexity: "O(N) in the elements compared",
-        cost: Cost::Values,
         run: Run::Read(list::lpos),
         ..READ_LIST
     },
@@ -266,7 +258,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key start stop",
         since: "1.0.0",
         complexity: "O(log N + M) in the number of elements given",
-        cost: Cost::Values,
         run: Run::Read(list::lrange),
         ..READ_LIST
     },
@@ -279,7 +270,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key count element",
         since: "1.0.0",
         complexity: "O(N) in the elements compared",
-        cost: Cost::Values,
         run: Run::Write(list::lrem),
         events: Events::Each(Event::Shrink("lrem")),
         shipping: Shipping::Command,
@@ -311,14 +301,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the smaller part at either border: what stays, or what goes",
         run: Run::Write(list::ltrim),
         events: Events::Each(Event::Shrink("ltrim")),
-        work_by_options: Some(ltrim_work),
         shipping: Shipping::Command,
         ..GROW_LIST
     },
     Spec {
         name: "rpop",
         summary: "Removes and returns elements from the tail of a list.",
-        cost: Cost::Count,
         run: Run::Write(list::rpop),
         events: Events::Each(Event::Shrink("rpop")),
         shipping: Shipping::Trim(&[b"LTRIM", b"0", b"-2"]),
@@ -380,10 +368,4 @@ fn lmpop_event(args: Args<'_>, _: usize) -> Event {
     let is_left = |word: &[u8]| word.eq_ignore_ascii_case(b"left");
     let sides = args.iter().filter(|word| is_left(word) || word.eq_ignore_ascii_case(b"right"));
     pop_event(sides.last().is_some_and(is_left))
-}
-
-/// The elements that an `LTRIM` visits; `None` if the command will fail.
-fn ltrim_work(args: Args<'_>, value: Value<'_>) -> Option<usize> {
-    let number = |at| parse_i64(args.get(at)?);
-    Some(list::trimming_work(rows_of(value)?.len(), number(2)?, number(3)?))
 }

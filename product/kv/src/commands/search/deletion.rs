@@ -9,11 +9,12 @@ use flotilla_shard::slot_of;
 
 use super::{drop_all, refused, remove};
 use crate::args::Args;
-use crate::execute::{Failure, WriteCall, record_work};
+use crate::execute::{Failure, WriteCall, reserve_work};
 use crate::index_catalog::{NamedIndex, UNKNOWN_DROPPED_INDEX};
 use crate::internal::Internal;
 use crate::live_documents::{INDEXED_DATABASE, keys_indexed_by};
 use crate::state::ShardState;
+use crate::values::json;
 
 /// `FLOTILLA drop_with_keys [name number]`: without a name, the meta shard's part of a flush.
 pub(crate) fn drop_with_keys(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -30,7 +31,8 @@ pub(crate) fn delete_documents(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> R
     let definition = Definition::parse(&words).map_err(refused)?;
     let now_ms = call.scope.now_ms;
     let keyspace = &mut call.state.keyspace;
-    record_work(keyspace.len() as usize);
+    // The search for the keys parses each document.
+    reserve_work(keyspace.len() as usize + keyspace.bytes() as usize / json::ELEMENT_BYTES)?;
     for key in keys_indexed_by(&definition, keyspace, now_ms) {
         let at = keyspace.table(slot_of(&key), INDEXED_DATABASE);
         keyspace.feed_removal(at, &key);

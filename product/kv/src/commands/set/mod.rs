@@ -16,8 +16,8 @@ use crate::args::Args;
 use crate::execute::number::{at_least, not_lowest};
 use crate::execute::pages::MemberPage;
 use crate::execute::{
-    Failure, Lookup, ReadCall, WriteCall, check_work, memory, record_work, reserve, work_max,
-    write_all,
+    Failure, Lookup, ReadCall, WriteCall, check_work, memory, record_work, replicated_work_max,
+    reserve, reserve_work, work_max, write_all,
 };
 use crate::values::set_algebra::{self, Member};
 use crate::values::{Set, SetEdit, removal_work};
@@ -343,7 +343,7 @@ impl<'a> Sets<'a> {
 
     /// The result as a copy-on-write clone of the first set with a few changes. Returns `None` if
     /// building a new set is cheaper, and for an intersection of several sets.
-    /// The clone reserves `bytes_max`, since any later write may copy a part of it.
+    /// The clone reserves `bytes_max`.
     fn changed(&self, bytes_max: usize) -> Result<Option<SetEdit>, Failure> {
         let Some((&first, others)) = self.sets.split_first() else { return Ok(None) };
         let is_union = self.operation == Operation::Union;
@@ -351,11 +351,15 @@ impl<'a> Sets<'a> {
         if !is_derivable {
             return Ok(None);
         }
-        record_work(others.iter().map(|set| set.len()).sum());
-        if set_algebra::has_few_changes(first, others.iter().copied(), work_max()) {
-            reserve(bytes_max)?;
+        let changes = others.iter().map(|set| set.len()).sum();
+        record_work(changes);
+        // This choice decides on the work that a script counts.
+        let limit = replicated_work_max();
+        if set_algebra::has_few_changes(first, others.iter().copied(), limit) {
+            reserve_work(removal_work(first.len(), changes))?;
+            memory::reserve_shared(bytes_max)?;
         }
-        Ok(set_algebra::changed(first, others.iter().copied(), is_union, work_max()))
+        Ok(set_algebra::changed(first, others.iter().copied(), is_union, limit))
     }
 }
 

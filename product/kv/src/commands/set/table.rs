@@ -8,10 +8,9 @@
 
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping,
-    Spec,
+    Category, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping, Spec,
 };
-use crate::commands::{READ, WRITE, page_work, set};
+use crate::commands::{READ, WRITE, set};
 
 const READ_SET: Spec = Spec {
     family: Family::Set,
@@ -93,7 +92,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "sdiff",
         summary: "Returns the members of the first set that are in none of the other sets.",
         complexity: FILTER_COMPLEXITY,
-        cost: Cost::Values,
         run: Run::Read(set::sdiff),
         ..READ_SETS
     },
@@ -101,7 +99,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "sdiffstore",
         summary: "Stores the members of the first set that are in none of the other sets.",
         complexity: FILTER_COMPLEXITY,
-        cost: Cost::Values,
         run: Run::Write(set::sdiffstore),
         events: Events::Destination(1, "sdiffstore"),
         ..STORE
@@ -110,7 +107,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "sinter",
         summary: "Returns the intersection of sets.",
         complexity: FILTER_COMPLEXITY,
-        cost: Cost::Values,
         run: Run::Read(set::sinter),
         ..READ_SETS
     },
@@ -127,7 +123,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: FILTER_COMPLEXITY,
         argument_error: Some(set::sintercard_error),
-        cost: Cost::Values,
         run: Run::Read(set::sintercard),
         ..READ_WHOLE
     },
@@ -135,7 +130,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "sinterstore",
         summary: "Stores the intersection of sets.",
         complexity: FILTER_COMPLEXITY,
-        cost: Cost::Values,
         run: Run::Write(set::sinterstore),
         events: Events::Destination(1, "sinterstore"),
         ..STORE
@@ -155,7 +149,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         summary: "Returns all members of a set.",
         since: "1.0.0",
-        cost: Cost::Values,
         run: Run::Read(set::smembers),
         ..READ_WHOLE
     },
@@ -193,7 +186,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key [count]",
         since: "1.0.0",
         complexity: "O(N) in the number of members given",
-        cost: Cost::Count,
         effect: Effect::PoppedMembers,
         run: Run::Write(set::spop),
         events: Events::Each(Event::Shrink("spop")),
@@ -207,7 +199,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key [count]",
         since: "1.0.0",
         complexity: "O(N) in the number of members given",
-        cost: Cost::Values,
         run: Run::Read(set::srandmember),
         ..READ_WHOLE
     },
@@ -233,14 +224,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) in the number of members for all pages",
         run: Run::Read(set::sscan),
-        work_by_options: Some(page_work),
         ..READ_WHOLE
     },
     Spec {
         name: "sunion",
         summary: "Returns the union of sets.",
         complexity: UNION_COMPLEXITY,
-        cost: Cost::Values,
         run: Run::Read(set::sunion),
         ..READ_SETS
     },
@@ -248,7 +237,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "sunionstore",
         summary: "Stores the union of sets.",
         complexity: UNION_COMPLEXITY,
-        cost: Cost::Values,
         run: Run::Write(set::sunionstore),
         events: Events::Destination(1, "sunionstore"),
         ..STORE

@@ -23,7 +23,9 @@ use crate::args::{Args, ArgsIter};
 use crate::execute::number::{double, integer};
 use crate::execute::options::Keyword;
 use crate::execute::pages::MemberPage;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, null_array, reply_max, reserve};
+use crate::execute::{
+    Failure, Lookup, ReadCall, WriteCall, null_array, reply_max, reserve, reserve_work, spend,
+};
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
 
@@ -367,7 +369,7 @@ fn pop_from(
     Pop { end, count, shape }: Pop,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    let popped = call.edit(key, |set: &mut SortedSetEdit| -> Result<usize, Failure> {
+    call.edit(key, |set: &mut SortedSetEdit| {
         let view = set.view();
         let len = set.view().len();
         // A shortcut for the usual pop, with the same result as the code below.
@@ -377,9 +379,11 @@ fn pop_from(
                 encode::bulk(out, member);
                 encode::double(out, score);
             });
-            return Ok(1);
+            spend(POPPED_ELEMENTS);
+            return Ok(());
         }
         let count = count.min(len);
+        reserve_work(count * POPPED_ELEMENTS)?;
         // The reply may be too long, so it precedes the removal.
         let positions = match end {
             End::Lowest => {
@@ -392,11 +396,8 @@ fn pop_from(
             }
         };
         set.remove_range(positions);
-        Ok(count)
-    })??;
-    // This work only paces the host, and no limit counts it.
-    call.state.context.note_elements(popped * POPPED_ELEMENTS);
-    Ok(())
+        Ok(())
+    })?
 }
 
 /// `ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]`

@@ -12,10 +12,10 @@
 use super::{blocking, combine, range};
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping,
-    Spec, Timeout,
+    Category, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping, Spec,
+    Timeout,
 };
-use crate::commands::{READ, WRITE, page_work, sorted_set};
+use crate::commands::{READ, WRITE, sorted_set};
 use crate::execute::timeout;
 use crate::parse::double::parse_double;
 
@@ -126,7 +126,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         replies_by_protocol: true,
         timeout: Timeout::First,
         argument_error: Some(blocking::bzmpop_error),
-        cost: Cost::Count,
         effect: Effect::Ranks,
         run: Run::Write(blocking::bzmpop),
         events: Events::ByArguments(zmpop_event),
@@ -192,7 +191,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N * K) in the members of the first set and the number of sets",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(combine::zdiff),
         ..READ_MANY_SETS
     },
@@ -203,7 +201,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "destination numkeys key [key ...]",
         since: "6.2.0",
         complexity: "O(N * K) in the members of the first set and the number of sets",
-        cost: Cost::Values,
         run: Run::Write(combine::zdiffstore),
         events: Events::Destination(1, "zdiffstore"),
         ..STORE_MANY
@@ -231,7 +228,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(combine::zinter),
         ..READ_MANY_SETS
     },
@@ -242,7 +238,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "numkeys key [key ...] [LIMIT limit]",
         since: "7.0.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
-        cost: Cost::Values,
         run: Run::Read(combine::zintercard),
         ..READ_MANY_SETS
     },
@@ -255,7 +250,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         options_level: Some(combine::level_of::<2>),
         since: "2.0.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
-        cost: Cost::Values,
         effect: Effect::Value,
         run: Run::Write(combine::zinterstore),
         events: Events::Destination(1, "zinterstore"),
@@ -279,7 +273,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
-        cost: Cost::Count,
         effect: Effect::Ranks,
         run: Run::Write(sorted_set::zmpop),
         events: Events::ByArguments(zmpop_event),
@@ -304,7 +297,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "5.0.0",
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
-        cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmax),
         events: Events::Each(Event::Shrink("zpopmax")),
         shipping: Shipping::Trim(&[b"ZREMRANGEBYRANK", b"-1", b"-1"]),
@@ -318,7 +310,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "5.0.0",
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
-        cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmin),
         events: Events::Each(Event::Shrink("zpopmin")),
         shipping: Shipping::Trim(&[b"ZREMRANGEBYRANK", b"0", b"0"]),
@@ -333,7 +324,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(M * log N) for M members given",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(sorted_set::zrandmember),
         ..READ_RANGE
     },
@@ -346,7 +336,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members given",
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(range::zrange),
         ..READ_RANGE
     },
@@ -358,7 +347,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.9",
         complexity: "O(log N + M) for M members given",
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
-        cost: Cost::Values,
         run: Run::Read(range::zrangebylex),
         ..READ_RANGE
     },
@@ -371,7 +359,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members given",
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(range::zrangebyscore),
         ..READ_RANGE
     },
@@ -383,7 +370,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(log N + M) for M members stored",
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
-        cost: Cost::Values,
         effect: Effect::Value,
         run: Run::Write(range::zrangestore),
         events: Events::Destination(1, "zrangestore"),
@@ -421,7 +407,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key min max",
         since: "2.8.9",
         complexity: "O(log N + M) for M members removed",
-        cost: Cost::Values,
         effect: Effect::Ranks,
         run: Run::Write(range::zremrangebylex),
         events: Events::Each(Event::Shrink("zremrangebylex")),
@@ -435,7 +420,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key start stop",
         since: "2.0.0",
         complexity: "O(log N + M) for M members removed",
-        cost: Cost::Values,
         run: Run::Write(range::zremrangebyrank),
         events: Events::Each(Event::Shrink("zremrangebyrank")),
         shipping: Shipping::Command,
@@ -448,7 +432,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key min max",
         since: "1.2.0",
         complexity: "O(log N + M) for M members removed",
-        cost: Cost::Values,
         run: Run::Write(range::zremrangebyscore),
         events: Events::Each(Event::Shrink("zremrangebyscore")),
         shipping: Shipping::ScoreRange,
@@ -462,7 +445,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.2.0",
         complexity: "O(log N + M) for M members given",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(range::zrevrange),
         ..READ_RANGE
     },
@@ -474,7 +456,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.9",
         complexity: "O(log N + M) for M members given",
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
-        cost: Cost::Values,
         run: Run::Read(range::zrevrangebylex),
         ..READ_RANGE
     },
@@ -487,7 +468,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members given",
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(range::zrevrangebyscore),
         ..READ_RANGE
     },
@@ -512,7 +492,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(1) a call, O(N) in the number of members for all pages",
         difference: "Scores are formatted as by `ZSCORE`, even in large sorted sets.",
         run: Run::Read(sorted_set::zscan),
-        work_by_options: Some(page_work),
         ..READ_RANGE
     },
     Spec {
@@ -534,7 +513,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         complexity: "O(N * log N) in the number of members",
         replies_by_protocol: true,
-        cost: Cost::Values,
         run: Run::Read(combine::zunion),
         ..READ_MANY_SETS
     },
@@ -547,7 +525,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         options_level: Some(combine::level_of::<2>),
         since: "2.0.0",
         complexity: "O(N * log N) in the number of members",
-        cost: Cost::Values,
         effect: Effect::Value,
         run: Run::Write(combine::zunionstore),
         events: Events::Destination(1, "zunionstore"),

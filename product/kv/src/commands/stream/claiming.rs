@@ -16,8 +16,8 @@ use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, WriteCall, check_scan, record_scan};
 use crate::level::{Gate, is_gate_open};
 use crate::parse::{parse_i64, until_nul};
+use crate::values::StreamEdit;
 use crate::values::stream::{Delivery, Entries, Group, StreamId};
-use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
 
 /// Number of pending entries that `XAUTOCLAIM` examines per entry that it may claim.
@@ -261,12 +261,6 @@ impl AutoClaim {
     fn tries_max(self, group: &Group) -> usize {
         self.count.saturating_mul(TRIES_PER_ENTRY).min(group.pending_len())
     }
-}
-
-/// Estimates the work of an `XAUTOCLAIM`.
-pub(super) fn xautoclaim_work(args: Args<'_>, stream: &StreamTree) -> Option<usize> {
-    let group = stream.group(args.get(2)?)?;
-    Some(AutoClaim::parse(args).ok()?.tries_max(group) * DELIVERY_ELEMENTS)
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`

@@ -15,8 +15,8 @@ use crate::args::{Args, ArgsIter};
 use crate::execute::number::at_least;
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, WriteCall, check_work};
+use crate::values::StreamEdit;
 use crate::values::stream::{Head, StreamId};
-use crate::values::{StreamEdit, StreamTree};
 
 /// The treatment of the groups that refer to an entry which is to be removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,7 +101,8 @@ fn delete_each(
     };
     let ids: Vec<StreamId> = ids.map(strict_id).collect::<Result<_, _>>()?;
     if references != References::Keep {
-        check_work(work(call.args, stream))?;
+        // Each id is looked up in each group.
+        check_work(call.args.len() * stream.groups_len())?;
     }
     let has_deleted = call.edit(call.arg(1), |stream: &mut StreamEdit| {
         let len = stream.view().entries().len();
@@ -130,11 +131,6 @@ fn delete_each(
         call.report("xdel");
     }
     Ok(())
-}
-
-/// The most lookups in groups that an `XDELEX` or `XACKDEL` makes.
-pub(super) fn work(args: Args<'_>, stream: &StreamTree) -> usize {
-    args.len() * stream.groups_len()
 }
 
 /// Parses the options from argument `first` on, which may come in any order. Returns the ids

@@ -28,11 +28,11 @@ mod trimming;
 
 use crate::args::Args;
 use crate::execute::number::integer;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, reserve_work};
 use crate::feed::Tag;
 use crate::parse::until_nul;
+use crate::values::StreamEdit;
 use crate::values::stream::{Head, Message, StreamId};
-use crate::values::{StreamEdit, StreamTree};
 use deleting::References;
 use flotilla_resp::encode;
 use flotilla_shard::FEATURE_LEVEL;
@@ -93,8 +93,7 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     let old_len = stream.map_or(0, |stream| stream.entries().len());
     if let Some(stream) = stream {
         check_work(trimming.work(stream))?;
-        let removal_work = trimming.removal_work(stream);
-        call.state.context.note_elements(removal_work);
+        reserve_work(trimming.removal_work(stream))?;
     }
     let now_ms = idempotence::clock_for(call, id);
     let trimmed = call.edit(key, |stream: &mut StreamEdit| {
@@ -133,20 +132,6 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// Estimates the work of the trim of an `XADD`, in entries visited; 0 for invalid options.
-fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
-    let is_replay = false;
-    AddOrTrimOptions::of_xadd(args, Gate::ApproximateTrims.level(), is_replay)
-        .map_or(0, |(trimming, _)| trimming.work(stream) + trimming.removal_work(stream))
-}
-
-/// Estimates the work of an `XTRIM` beyond a visit of each entry.
-fn xtrim_work(args: Args<'_>, stream: &StreamTree) -> usize {
-    let is_replay = false;
-    AddOrTrimOptions::of_xtrim(args, FEATURE_LEVEL, is_replay)
-        .map_or(0, |it| it.removal_work(stream))
-}
-
 /// Whether an `XADD` at most removes the oldest entries, and leaves the groups alone. Only then can
 /// a `MAXLEN` express its trim as an effect.
 pub(crate) fn trims_oldest_only(args: Args<'_>) -> bool {
@@ -176,8 +161,7 @@ pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     let mut count = 0;
     if let Some(stream) = call.stream(key)?.filter(|it| trimming.excess(it.entries()) > 0) {
         check_work(trimming.work(stream))?;
-        let removal_work = trimming.removal_work(stream);
-        call.state.context.note_elements(removal_work);
+        reserve_work(trimming.removal_work(stream))?;
         count = call.edit(key, |stream: &mut StreamEdit| trimming.trim(stream))?;
     }
     encode::integer(out, count as i64);

@@ -21,7 +21,8 @@ use crate::command::{Readiness, Role, entry_of};
 use crate::execute::options::Keyword;
 use crate::execute::{
     Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_lowered_limit, check_scan,
-    check_work, full_reply_max, null_array, record_scan, record_work, reply_max, timeout,
+    check_work, full_reply_max, null_array, record_scan, record_work, reply_max, reserve_work,
+    timeout,
 };
 use crate::level::{Gate, is_gate_open};
 use crate::parse::parse_i64;
@@ -335,46 +336,6 @@ pub(super) fn level_of(args: Args<'_>) -> u8 {
     if has_claim(args) { Gate::Redis8Options.level() } else { 0 }
 }
 
-/// Estimates the work of an `XREAD` or `XREADGROUP` in all its streams. A command may have
-/// thousands of both options and keys, so the options are parsed once.
-pub(crate) fn work<'a>(
-    args: Args<'_>,
-    value_at: impl Fn(&[u8]) -> Option<Value<'a>>,
-) -> Option<usize> {
-    let parsed = XreadArgs::parse(args).ok()?;
-    let works = parsed.streams().filter_map(|(key, _, id)| {
-        let stream = stream_of(value_at(key)?)?;
-        match parsed.group() {
-            None => xread_work(parsed, stream.entries(), id),
-            Some(_) => xreadgroup_work(parsed, stream, id),
-        }
-    });
-    Some(works.sum())
-}
-
-/// Estimates the work of an `XREAD` in one of its streams; `None` if the command will fail.
-fn xread_work(parsed: XreadArgs<'_>, entries: &Entries, id: &[u8]) -> Option<usize> {
-    let start = start_of(Some(entries), id).ok()?;
-    Some(parsed.count.min(entries.len() - entries.position_after(start)))
-}
-
-/// Estimates the work of an `XREADGROUP` in one of its streams: the deliveries, and the index by
-/// delivery time, which a group gets at its first `CLAIM`.
-fn xreadgroup_work(parsed: XreadArgs<'_>, stream: &StreamTree, id: &[u8]) -> Option<usize> {
-    let group = stream.group(parsed.group()?)?;
-    let indexed = if parsed.min_idle_ms.is_some() { group.indexing_work() } else { 0 };
-    let new = parsed.new_max(stream.entries(), group);
-    let (_, keys) = parsed.keys;
-    let deliveries = match id {
-        b">" => new,
-        // The command may name the stream twice, and redeliver the entries that it has delivered.
-        _ if keys > 1 => new + parsed.redelivered_max(group),
-        // The highest id stands for `>`.
-        _ => new.max(parsed.redelivered_max(group)),
-    };
-    Some(indexed + deliveries * DELIVERY_ELEMENTS)
-}
-
 /// The pending entries that have been idle long enough and are still in the stream, the idlest
 /// first, each with its idle time. `None` if the group has no index by time. The search covers the
 /// `wanted` number of pending entries, and at least [`TRIES_MAX`].
@@ -474,12 +435,14 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
         let entries = stream.entries();
         let position = entries.position_after(start);
         if position < entries.len() && !reply.is_full() {
+            let count = parsed.count.min(entries.len() - position);
             // In older entries, this count would change where scripts reach their limits.
             if !call.is_logged || Gate::CountedScans.is_open(call.level()) {
-                let count = parsed.count.min(entries.len() - position);
                 total += count;
                 check_lowered_limit(total)?;
                 record_work(if is_whole { count } else { count.min(CUT_REPLY_ENTRIES) });
+            } else {
+                reserve_work(count)?;
             }
             reply.stream(key, |list| {
                 let mut entries = entries.from(position).take(parsed.count);

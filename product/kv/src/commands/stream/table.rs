@@ -4,16 +4,14 @@
 //!
 //! A Redis replica can't repeat most of these writes itself, since they depend on the clock or on
 //! our blocks. So `Effect::Stream` sends it the differences between the old and the new stream.
-//! `work_by_options` estimates the work that some options add, so that a host can run a heavy
-//! command as a job. The limits in the texts are in `reading.rs`, `claiming.rs` and `trimming.rs`.
+//! The limits in the texts are in `reading.rs`, `claiming.rs` and `trimming.rs`.
 
 use super::{claiming, deleting, group, idempotence, info, reading, state};
 use crate::command::{
-    Category, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run,
+    Category, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run,
     Shipping, Spec, Timeout, id_position,
 };
-use crate::commands::{NODE, READ, WRITE, page_work, stream};
-use crate::values::stream::stream_of;
+use crate::commands::{NODE, READ, WRITE, stream};
 
 const READ_STREAM: Spec = Spec {
     family: Family::Stream,
@@ -55,7 +53,6 @@ const DELETE: Spec = Spec {
     level: 2,
     complexity: "O(log N) for each id, and for each group with DELREF or ACKED",
     events: Events::Reported,
-    work_by_options: Some(|args, value| Some(deleting::work(args, stream_of(value)?))),
     ..CHANGE
 };
 
@@ -138,7 +135,6 @@ const GROUP_COMMANDS: &[Spec] = &[
         summary: "Removes a consumer and its pending entries, and returns the number of entries.",
         syntax: "key group consumer",
         complexity: "O(N) in the number of its pending entries",
-        cost: Cost::Values,
         run: Run::Write(group::delconsumer),
         events: Events::Stream("xgroup-delconsumer"),
         ..GROUP
@@ -238,7 +234,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         effect: Effect::Append,
         role: Role::StreamTrim,
         events: Events::Reported,
-        work_by_options: Some(|args, value| Some(stream::xadd_work(args, stream_of(value)?))),
         shipping: Shipping::WithId(id_position),
         ..CHANGE
     },
@@ -249,7 +244,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         since: "6.2.0",
         has_long_reply: Some(|_| true),
-        work_by_options: Some(|args, value| claiming::xautoclaim_work(args, stream_of(value)?)),
         run: Run::Write(claiming::xautoclaim),
         events: Events::NewConsumer,
         ..CLAIM
@@ -351,14 +345,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M pending entries looked at",
         replies_by_protocol: true,
         run: Run::Read(stream::group::xpending),
-        work_by_options: Some(page_work),
         ..READ_STREAM
     },
     Spec {
         name: "xrange",
         summary: "Returns the stream entries between two IDs.",
         syntax: "key start end [COUNT count]",
-        cost: Cost::Values,
         run: Run::Read(reading::xrange),
         ..READ_RANGE
     },
@@ -398,7 +390,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "xrevrange",
         summary: "Returns the stream entries between two IDs, newest first.",
         syntax: "key end start [COUNT count]",
-        cost: Cost::Values,
         run: Run::Read(reading::xrevrange),
         ..READ_RANGE
     },
@@ -443,8 +434,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      (100 in scripts) and of about 4 KiB. A block may \
                      end at another entry than in Redis. \
                      `ACKED` may remove more than Redis, which can stop at the end of a block.",
-        cost: Cost::Values,
-        work_by_options: Some(|args, value| Some(stream::xtrim_work(args, stream_of(value)?))),
         run: Run::Write(stream::xtrim),
         role: Role::StreamTrim,
         events: Events::Stream("xtrim"),

@@ -48,7 +48,7 @@ impl MemoryNeeds {
         bytes: u64,
     ) {
         if bytes >= PROMISED_BYTES_MIN {
-            self.promised.retain(|(id, _)| is_open(lock_queue, *id));
+            self.promised.retain(|(other, _)| *other != id && is_open(lock_queue, *other));
             self.promised.push((id, bytes));
         }
     }

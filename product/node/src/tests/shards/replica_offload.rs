@@ -7,7 +7,7 @@ use flotilla_node_base::event::{ConnId, Event};
 use flotilla_node_shards::replica::Replica;
 use flotilla_node_shards::replica::offload::TableChange;
 
-use crate::testing::Host;
+use crate::testing::{CLIENT, Host};
 
 const OTHER: ConnId = ConnId(77);
 
@@ -37,7 +37,7 @@ fn release(host: &mut Host) -> String {
 #[test]
 fn other_shards_are_served_while_a_heavy_write_is_applied() {
     let mut host = host();
-    host.ask("SUNIONSTORE {a}copy {a}set");
+    host.ask("SUNIONSTORE {a}copy {a}set {a}set");
     host.ask("SCARD {a}copy");
     host.ask_as(OTHER, "GET {c}small");
     assert_eq!(host.take_answer_of(OTHER), "$1\r\nx\r\n");
@@ -45,6 +45,35 @@ fn other_shards_are_served_while_a_heavy_write_is_applied() {
     assert!(status.ready && status.replicas.iter().map(|it| it.keys).sum::<u64>() == 2);
     assert!(host.node.deadline() > host.now.time, "the node sleeps until the job is done");
     assert_eq!(release(&mut host), ":1000\r\n:1000\r\n");
+}
+
+#[test]
+fn table_stays_for_a_turn_between_two_heavy_entries() {
+    let mut host = host();
+    let mut bytes = Vec::new();
+    flotilla_resp::encode_command(&[b"SUNIONSTORE", b"{a}copy", b"{a}set", b"{a}set"], &mut bytes);
+    let turn = |host: &mut Host| {
+        let mut outputs = Vec::new();
+        let write = host.node.end_turn(host.now, &mut outputs);
+        (outputs, write)
+    };
+    // The leader proposes the second entry before the first one is durable.
+    let turns = [(); 2].map(|()| {
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: &bytes });
+        turn(&mut host)
+    });
+    for (outputs, write) in turns {
+        host.carry_out_all(outputs, write);
+    }
+    host.tell(Event::Wake);
+    let mut job = host.jobs.pop().expect("the first entry has paused");
+    job.run();
+    host.node.finish_job(host.now, job);
+    let has_job = [(); 2].map(|()| {
+        _ = turn(&mut host);
+        host.node.take_job().is_some()
+    });
+    assert_eq!(has_job, [false, true]);
 }
 
 #[test]

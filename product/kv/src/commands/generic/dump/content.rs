@@ -9,8 +9,8 @@ use flotilla_json::Stored;
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
 
 use crate::execute::{
-    Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, memory, record_work, reserve, value_max,
-    work_max,
+    Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, memory, record_work, reserve,
+    reserve_work, value_max, work_max,
 };
 use crate::level::Gate;
 use crate::values::stream::StreamContent;
@@ -89,6 +89,7 @@ impl Content {
             Piece::Field([field, value], _) => field.len() + value.len(),
             _ => 0,
         };
+        reserve_work(1)?;
         reserve(text_bytes * TEXT_COPIES + PIECE_OVERHEAD_BYTES)?;
         match piece {
             Piece::Text(text) => self.texts.push(text.to_vec()),

@@ -154,7 +154,7 @@ fn document_exceeds_16_mib_only_from_level_5() {
 }
 
 #[test]
-fn work_and_its_estimate_follow_the_path() {
+fn work_follows_the_path() {
     const BYTES: usize = 2_000_000;
     const ELEMENTS: usize = BYTES / ELEMENT_BYTES / 4;
     let machine = &mut machine_at(PIECES_LEVEL);
@@ -171,7 +171,7 @@ fn work_and_its_estimate_follow_the_path() {
         ("JSON.ARRINDEX k $.a 5", true),
         ("JSON.RESP k $.a", true),
     ] {
-        assert_eq!(is_heavy(machine, "k", &command(line), ELEMENTS), is_long, "{line}");
+        assert_eq!(is_heavy(machine, &command(line), ELEMENTS), is_long, "{line}");
         machine.take_computed();
         take_work();
         assert!(!run(machine, line).starts_with('-'), "{line}");
