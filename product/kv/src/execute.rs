@@ -56,7 +56,7 @@ pub use crate::parse::Glob;
 pub use event_loop::take_spent;
 pub(crate) use event_loop::{is_paused, require_job, reserve_work, spend};
 pub use memory::{NEEDS_MEMORY, READ_REPLY_COPIES};
-pub(crate) use memory::{reserve, reserve_reply};
+pub(crate) use memory::{reserve, reserve_popped, reserve_reply};
 pub use meter::MemoryWait;
 pub(crate) use meter::{MemoryNeeds, Meter, UNDONE_KEY_BYTES, Verdict, may_need_memory};
 pub use work::with_read_limit;
@@ -71,7 +71,9 @@ use crate::publications::is_publish;
 use crate::scope::Scope;
 use crate::state::{ShardState, ShardView};
 use crate::values::string::is_short;
-pub(crate) use call::{Lookup, ReadCall, WriteCall, argument, keyed_slot, null_array, write_all};
+pub(crate) use call::{
+    Lookup, ReadCall, WriteCall, argument, keyed_slot, null_array, write_all, write_one,
+};
 use effects::Recording;
 pub(crate) use failure::Failure;
 use flotilla_resp::encode;

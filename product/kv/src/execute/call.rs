@@ -17,7 +17,7 @@ use flotilla_shard::{Slot, slot_of};
 use super::event_loop::spent;
 use super::ownership::WritableKeys;
 use super::random::Random;
-use super::{Failure, record_work, reply_max, reserve_work};
+use super::{Failure, record_work, reply_max, reserve_reply, reserve_work};
 use crate::args::Args;
 use crate::command::Spec;
 use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
@@ -389,6 +389,14 @@ impl<'a> WriteCall<'a> {
             );
         }
     }
+}
+
+/// Writes one element, if it fits into the memory.
+#[inline]
+pub(crate) fn write_one(element: Element<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    reserve_reply(element.text_len())?;
+    element.write_to(out);
+    Ok(())
 }
 
 /// Writes elements, if they fit into a reply.

@@ -28,6 +28,10 @@ pub const READ_REPLY_COPIES: usize = 3;
 /// A reply up to this length needs no reservation.
 const SHORT_REPLY_BYTES_MAX: usize = 1 << 10;
 
+/// A full node still pops an element of this length. The copies of that reply take as much of the
+/// margin as a read may.
+const DRAINED_BYTES_MAX: usize = 12 << 20;
+
 /// The first capacity of a vector that grows by [`push`].
 const CAPACITY_MIN: usize = 16;
 
@@ -37,9 +41,11 @@ struct Left {
     bytes: usize,
     /// The longest reply whose copies fit into `bytes`.
     reply_bytes: usize,
+    /// Whether the command may pop one element beyond that limit.
+    may_drain: bool,
 }
 
-const UNLIMITED: Left = Left { bytes: usize::MAX, reply_bytes: usize::MAX };
+const UNLIMITED: Left = Left { bytes: usize::MAX, reply_bytes: usize::MAX, may_drain: false };
 
 thread_local! {
     static LEFT: Cell<Left> = const { Cell::new(UNLIMITED) };
@@ -59,7 +65,7 @@ impl Drop for Limited {
 #[inline]
 pub(super) fn within<T>(bytes: usize, copies: usize, run: impl FnOnce() -> T) -> (T, usize) {
     let _limited = Limited;
-    LEFT.set(Left { bytes, reply_bytes: bytes / copies });
+    LEFT.set(Left { bytes, reply_bytes: bytes / copies, may_drain: false });
     let result = run();
     (result, bytes_left())
 }
@@ -81,7 +87,7 @@ pub(crate) fn reserve_shared(bytes: usize) -> Result<(), Failure> {
         return Ok(());
     }
     let reply_bytes = left.reply_bytes.saturating_sub(bytes / READ_REPLY_COPIES);
-    LEFT.set(Left { bytes: left.bytes.saturating_sub(bytes), reply_bytes });
+    LEFT.set(Left { bytes: left.bytes.saturating_sub(bytes), reply_bytes, ..left });
     if bytes > left.bytes { Err(Failure::NeedsMemory) } else { Ok(()) }
 }
 
@@ -95,6 +101,21 @@ pub(crate) fn reserve_reply(bytes: usize) -> Result<(), Failure> {
 fn reserve_long_reply(bytes: usize) -> Result<(), Failure> {
     check_step(bytes / FRESH_BYTES_PER_ELEMENT)?;
     if bytes > reply_bytes_left() { Err(Failure::NeedsMemory) } else { Ok(()) }
+}
+
+/// Like [`reserve_reply`], before the pop of a single element. No client can ask for less than that.
+#[inline]
+pub(crate) fn reserve_popped(bytes: usize) -> Result<(), Failure> {
+    let drains = || LEFT.get().may_drain && bytes <= DRAINED_BYTES_MAX;
+    match reserve_reply(bytes) {
+        Err(Failure::NeedsMemory) if drains() => Ok(()),
+        reserved => reserved,
+    }
+}
+
+/// Lets the running command pop one element even without free memory.
+pub(super) fn allow_draining() {
+    LEFT.set(Left { may_drain: true, ..LEFT.get() });
 }
 
 /// Appends an item to a vector of scratch space, and reserves the memory by which the vector grows.

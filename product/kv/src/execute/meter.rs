@@ -113,6 +113,12 @@ impl Meter {
         is_paused() || self.request.as_ref().is_some_and(|request| request.is_exceeded)
     }
 
+    /// Whether a request would get no more memory by waiting. The earlier replies of an entry will
+    /// soon be gone, and a request may fit then.
+    fn is_last_try(&self) -> bool {
+        self.grant.is_some_and(|grant| grant.is_final) && self.held_bytes < REQUEST_BYTES_MIN
+    }
+
     /// Fails the running request, whose script has reached [`Meter::script_bytes_max`].
     pub(crate) fn exceed(&mut self) {
         if let Some(request) = &mut self.request {
@@ -243,13 +249,7 @@ impl ShardState {
             meter.held_bytes += request.reply_bytes;
             return Verdict::Fits;
         }
-        // The earlier replies of this entry will soon be gone, and the request may fit then.
-        let is_final = meter.grant.is_some_and(|grant| grant.is_final);
-        if is_final && meter.held_bytes < REQUEST_BYTES_MIN {
-            Verdict::Refused
-        } else {
-            Verdict::Waits
-        }
+        if meter.is_last_try() { Verdict::Refused } else { Verdict::Waits }
     }
 
     /// Executes a command like `write_slowly`, as a request of its own.
@@ -326,6 +326,7 @@ impl ShardState {
         };
         let limit = request.limit_of(spec);
         let copies = request.reply_copies();
+        let may_drain = request.changes.is_none() && self.context.meter.is_last_try();
         // A final grant counts on the memory of deleted values. Its entry is applied by a job.
         if self.context.meter.grant.is_some_and(|grant| grant.is_final) {
             self.keyspace.free(usize::MAX);
@@ -333,6 +334,9 @@ impl ShardState {
         let start = out.len();
         let table_bytes = self.keyspace.bytes();
         let (done, left) = memory::within(limit, copies, || {
+            if may_drain {
+                memory::allow_draining();
+            }
             memory::with_cause(self.run_function(scope, spec, args, out))?;
             // Only a read can still fail.
             if spec.is_write() { Ok(()) } else { memory::reserve_reply(out.len() - start) }

@@ -233,8 +233,7 @@ impl Execution<'_> {
             self.state.write(&Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned }, args, out);
             return true;
         }
-        let keys =
-            self.state.within_memory(|it| pattern_keys(it, args, now_ms, elements_max(is_long)));
+        let keys = pattern_keys(self.state, args, now_ms, elements_max(is_long));
         // The search for the keys of `SORT` has reached a limit. The command must not run, since it
         // would take the keys of other shards for absent.
         if keys.is_none() && Gate::BoundedPatternKeys.is_open(self.state.context.level) {

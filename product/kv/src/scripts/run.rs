@@ -632,7 +632,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         if spec.reads_pattern_keys(args) {
             let now_ms = self.host.now_ms;
-            for key in self.host.state.within_memory(|it| all_pattern_keys(it, args, now_ms))? {
+            for key in all_pattern_keys(self.host.state, args, now_ms)? {
                 self.admit(database, &key);
             }
         }
@@ -704,9 +704,10 @@ fn parsed_bytes(reply: &[u8]) -> usize {
 }
 
 /// The keys that a command names by patterns; `None` if their search would process more than
-/// `elements` elements, or their list would be too large.
+/// `elements` elements, or their list would be too large. The list counts against the memory of the
+/// running request.
 pub fn pattern_keys(
-    state: &ShardState,
+    state: &mut ShardState,
     args: Args<'_>,
     now_ms: u64,
     elements: usize,
@@ -715,7 +716,7 @@ pub fn pattern_keys(
         return Some(Vec::new());
     }
     set_level(state.context.level);
-    with_limit(elements, || sort::named_keys(&state.keyspace, args, now_ms))
+    state.within_memory(|it| with_limit(elements, || sort::named_keys(&it.keyspace, args, now_ms)))
 }
 
 /// Like [`pattern_keys`], under the full limits.
@@ -724,7 +725,7 @@ pub fn pattern_keys(
 /// The keys are too many to list. The command must then get this error and not run, since it would
 /// take the keys of other shards for absent.
 pub fn all_pattern_keys(
-    state: &ShardState,
+    state: &mut ShardState,
     args: Args<'_>,
     now_ms: u64,
 ) -> Result<Vec<Vec<u8>>, &'static str> {

@@ -16,7 +16,7 @@ use super::element::{Element, Row};
 use super::packed;
 use super::rows::Rows;
 use super::tree::{EntryAddress, Tree};
-use super::{Collection, Form, Kind, Large, Sums, Value, removal_work};
+use super::{Collection, Form, Kind, Large, REBUILT_BYTES_MAX, Sums, Value, removal_work};
 use crate::hashing::KeyHasher;
 
 /// A set: its members.
@@ -377,7 +377,11 @@ impl SetEdit {
         let len = self.view().len();
         match &mut self.form {
             // `removal_work` reaches `len` where a new tree is the cheaper way.
-            Form::Tree(tree) if removal_work(len, positions.len()) == len => {
+            Form::Tree(tree)
+                if removal_work(len, positions.len()) == len
+                    && tree.sums.bytes / len as u64 * (len - positions.len()) as u64
+                        <= REBUILT_BYTES_MAX =>
+            {
                 let mut removed = positions.iter().peekable();
                 let entries = Rows::Tree(&tree.tree).entries(0).zip(0..);
                 let kept = entries.filter(|(_, at)| removed.next_if_eq(&at).is_none());

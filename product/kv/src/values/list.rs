@@ -10,11 +10,13 @@
 //! Invariant: `ListTree::total` is the total of the tree's elements in their order, whatever edits
 //! have led there. A replica that loads a snapshot computes the same total from the elements alone.
 
+use std::ops::Range;
+
 use super::element::Element;
 use super::packed;
 use super::rows::Rows;
 use super::tree::{EntryAddress, Tree};
-use super::{Collection, Form, Kind, Large, Sums, Value, removal_work};
+use super::{Collection, Form, Kind, Large, REBUILT_BYTES_MAX, Sums, Value, removal_work};
 use crate::hashing::KeyHasher;
 
 /// Packed lists have a lower size limit than other collections, since queues change all the time.
@@ -101,27 +103,33 @@ impl ListTree {
         result
     }
 
-    /// Removes the elements at these ascending positions.
-    fn remove_each(&mut self, positions: &[usize]) {
-        let (Some(&first), Some(&last)) = (positions.first(), positions.last()) else { return };
-        // Only the elements from `first` to `last` are read. `between` is their total, and `kept`
-        // is that of all remaining elements up to `last`.
-        let [before, rest] = self.totals_around(first);
-        let len = last + 1 - first;
-        let mut removed = positions.iter().peekable();
+    /// Removes the elements in a span that equal `removed`.
+    fn remove_equal(&mut self, removed: Element<'_>, span: Range<usize>) {
+        /// The positions that are collected at once.
+        const POSITIONS_MAX: usize = 1_024;
+        // Only the span is read. `between` is its total, and `kept` is that of all remaining
+        // elements up to its end.
+        let [before, rest] = self.totals_around(span.start);
         let mut between = Total::default();
         let mut kept = before;
-        self.elements(first).take(len).zip(first..).for_each(|(element, at)| {
+        self.elements(span.start).take(span.len()).for_each(|element| {
             let total = Total::of(element);
             between = between.then(total);
-            if removed.next_if_eq(&&at).is_none() {
+            if element != removed {
                 kept = kept.then(total);
             }
         });
-        self.total = kept.then(rest.without_start(between, len));
+        self.total = kept.then(rest.without_start(between, span.len()));
         // From the back, so that no removal shifts a later position.
-        for &position in positions.iter().rev() {
-            self.tree.edit(EntryAddress::At(position), |leaf, at, _| (-1, leaf.remove(at)));
+        let mut left = span;
+        while !left.is_empty() {
+            let entries = Rows::Tree(&self.tree).entries_back(left.end).zip(left.clone().rev());
+            let equal = entries.filter(|((_, [element]), _)| *element == removed);
+            let positions: Vec<usize> = equal.map(|(_, at)| at).take(POSITIONS_MAX).collect();
+            left.end = positions.get(POSITIONS_MAX - 1).map_or(left.start, |&last| last);
+            for position in positions {
+                self.tree.edit(EntryAddress::At(position), |leaf, at, _| (-1, leaf.remove(at)));
+            }
         }
     }
 
@@ -250,26 +258,33 @@ impl ListEdit {
         }
     }
 
-    /// Removes the elements at these ascending positions. Costs [`removal_work`], plus a scan from
-    /// the first position to the last.
-    pub(crate) fn remove_each(&mut self, positions: &[usize]) {
-        self.is_changed |= !positions.is_empty();
+    /// Removes the `count` elements in a span of positions that equal `text`. Costs
+    /// [`removal_work`], plus a scan of the span. Takes no memory that grows with the list.
+    pub(crate) fn remove_equal(&mut self, text: &[u8], span: Range<usize>, count: usize) {
+        self.is_changed |= count > 0;
+        let removed = Element::new(text);
         let len = self.len();
+        let kept_bytes =
+            |list: &ListTree| list.total.bytes - count as u64 * Total::of(removed).bytes;
         match &mut self.form {
             Form::Packed(packed) => {
-                positions.iter().rev().for_each(|&at| packed::splice(packed, at, 1, &[]));
-            }
-            Form::Tree(list) if removal_work(len, positions.len()) < len => {
-                list.remove_each(positions);
+                for at in span.rev() {
+                    if packed::row(packed).get(at) == removed {
+                        packed::splice(packed, at, 1, &[]);
+                    }
+                }
             }
             // So many elements go that building a new tree from the rest is cheaper.
-            Form::Tree(list) => {
-                let mut removed = positions.iter().peekable();
+            Form::Tree(list)
+                if removal_work(len, count) == len && kept_bytes(list) <= REBUILT_BYTES_MAX =>
+            {
                 let elements = list.elements(0).zip(0..);
-                let kept = elements.filter(|(_, at)| removed.next_if_eq(&at).is_none());
+                let kept =
+                    elements.filter(|(element, at)| *element != removed || !span.contains(at));
                 let new = ListTree::from_elements(kept.map(|(element, _)| element));
                 self.garbage.push(std::mem::replace(list, new).into());
             }
+            Form::Tree(list) => list.remove_equal(removed, span),
         }
     }
 
@@ -482,9 +497,14 @@ mod tests {
                 14 if step % 64 == 0 => {
                     // Few or many, in one place or all over the list.
                     let (from, step) = (at.min(len), 1 + (word >> 50) as usize % 40);
-                    let positions: Vec<usize> = (from..len).step_by(step).take(step * 2).collect();
-                    list.remove_each(&positions);
-                    positions.iter().rev().for_each(|&at| drop(model.remove(at)));
+                    for at in (from..len).step_by(step).take(step * 2) {
+                        list.set(at, &text);
+                        model[at].clone_from(&text);
+                    }
+                    let mut kept = model.split_off(from);
+                    kept.retain(|it| *it != text);
+                    model.append(&mut kept);
+                    list.remove_equal(&text, from..len, len - model.len());
                 }
                 15 if step % 512 == 0 => {
                     let end = (at + len / 3).min(len);

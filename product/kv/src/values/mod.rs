@@ -221,6 +221,10 @@ pub(crate) enum Large {
 /// Changing one entry of a tree costs as much as adding this many entries to a new tree.
 pub(crate) const BUILT_PER_CHANGE: usize = 16;
 
+/// A removal builds a new tree beside the old one only up to this size. A removal must also work in
+/// a full node, and so can reserve no memory.
+const REBUILT_BYTES_MAX: u64 = 4 << 20;
+
 /// The cost of removing `count` of `len` entries, in entries visited: the cheaper of removing them
 /// one by one and building a new tree from the rest.
 pub(crate) fn removal_work(len: usize, count: usize) -> usize {

@@ -158,7 +158,7 @@ impl<'a, 'b> Executor<'a, 'b> {
             return reply;
         }
         // The patterns of `SORT` may name too many keys.
-        if let Err(text) = all_pattern_keys(&self.state, args, now_ms) {
+        if let Err(text) = all_pattern_keys(&mut self.state, args, now_ms) {
             encode::error(&mut reply, text);
             return reply;
         }

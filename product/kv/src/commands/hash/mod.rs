@@ -23,7 +23,7 @@ use crate::args::Args;
 use crate::execute::number::integer;
 use crate::execute::options::{Keyword, Unit};
 use crate::execute::pages::MemberPage;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max, write_one};
 use crate::parse::parse_i64;
 use crate::values::{Element, Hash, HashEdit};
 use flotilla_resp::encode;
@@ -102,8 +102,7 @@ pub(crate) fn hincrby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 /// `HGET key field`
 pub(crate) fn hget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let hash = call.hash(call.arg(1))?;
-    value_or_null(hash, call.arg(2), out);
-    Ok(())
+    value_or_null(hash, call.arg(2), out)
 }
 
 /// `HMGET key field [field ...]`
@@ -112,7 +111,7 @@ pub(crate) fn hmget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     let start = out.len();
     encode::array_header(out, call.args.len() - 2);
     for field in call.args.iter().skip(2) {
-        value_or_null(hash, field, out);
+        value_or_null(hash, field, out)?;
         if out.len() - start > reply_max() {
             return Err(Failure::ReplyTooLong);
         }
@@ -120,11 +119,12 @@ pub(crate) fn hmget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     Ok(())
 }
 
-fn value_or_null(hash: Option<Hash<'_>>, field: &[u8], out: &mut Vec<u8>) {
-    match hash.and_then(|hash| hash.get(field)) {
-        Some([_, value]) => value.write_to(out),
-        None => encode::null(out),
-    }
+fn value_or_null(hash: Option<Hash<'_>>, field: &[u8], out: &mut Vec<u8>) -> Result<(), Failure> {
+    let Some([_, value]) = hash.and_then(|hash| hash.get(field)) else {
+        encode::null(out);
+        return Ok(());
+    };
+    write_one(value, out)
 }
 
 /// `HEXISTS key field`

@@ -64,7 +64,7 @@ fn get<'a>(
         if is_gone {
             encode::null(out);
         } else {
-            value_or_null(hash, field, out);
+            value_or_null(hash, field, out)?;
         }
         if out.len() - start > reply_max() {
             return Err(Failure::ReplyTooLong);

@@ -15,7 +15,7 @@ use super::inspect::Selection;
 use super::work::Work;
 use super::{NO_KEY, PathArgument, check_argument_count, write_bulk};
 use crate::execute::number::integer;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reserve_reply};
 
 const OUT_OF_BOUNDS: Failure = Failure::Text(b"ERR index out of bounds");
 
@@ -37,6 +37,7 @@ pub(super) fn pop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     edit_each(call, &path, Work::default(), Kind::Array, out, |edit, array, out| {
         match array.element(nearest(index, array.count())) {
             Some(element) => {
+                reserve_reply(element.text_len())?;
                 edit.remove(element);
                 write_bulk(element, out);
             }

@@ -44,7 +44,7 @@ fn pop(call: &mut WriteCall<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Fa
         if call.list(key)?.is_some() {
             encode::array_header(out, 2);
             encode::bulk(out, key);
-            call.edit(key, |list| side.pop(list, |element| element.write_to(out)))?;
+            call.edit(key, |list| side.pop(list, |element| element.write_to(out)))??;
             return Ok(());
         }
     }

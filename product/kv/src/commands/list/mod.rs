@@ -20,7 +20,7 @@ use crate::execute::number::{at_least, integer, not_lowest};
 use crate::execute::options::Keyword;
 use crate::execute::{
     Failure, Lookup, ReadCall, WriteCall, check_work, has_large_limit, memory, null_array,
-    record_work, reply_max, work_max, write_all,
+    record_work, reply_max, reserve_popped, work_max, write_all, write_one,
 };
 use crate::values::{Element, ListEdit, Rows, removal_work};
 use flotilla_resp::encode;
@@ -53,9 +53,15 @@ impl Side {
     }
 
     /// Passes the element at this end, if any, to `visitor`, and removes the element.
-    fn pop<R>(self, list: &mut ListEdit, visitor: impl FnOnce(Element<'_>) -> R) -> Option<R> {
-        let last = list.len().checked_sub(1)?;
-        Some(list.remove(if self == Self::Left { 0 } else { last }, visitor))
+    fn pop<R>(
+        self,
+        list: &mut ListEdit,
+        visitor: impl FnOnce(Element<'_>) -> R,
+    ) -> Result<Option<R>, Failure> {
+        let Some(last) = list.len().checked_sub(1) else { return Ok(None) };
+        let position = if self == Self::Left { 0 } else { last };
+        reserve_popped(list.rows().at(position)[0].text_len())?;
+        Ok(Some(list.remove(position, visitor)))
     }
 }
 
@@ -120,7 +126,8 @@ fn pop(call: &mut WriteCall<'_>, side: Side, out: &mut Vec<u8>) -> Result<(), Fa
     let key = call.arg(1);
     let count = match call.args.len() {
         2 => {
-            let popped = call.edit(key, |list| side.pop(list, |element| element.write_to(out)))?;
+            let popped =
+                call.edit(key, |list| side.pop(list, |element| element.write_to(out)))??;
             if popped.is_none() {
                 encode::null(out);
             }
@@ -283,7 +290,7 @@ pub(crate) fn lindex(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     let list = call.list(call.arg(1))?;
     match list {
         Some(list) => match position(list.len(), call.arg(2))? {
-            Some(at) => list.at(at)[0].write_to(out),
+            Some(at) => write_one(list.at(at)[0], out)?,
             None => encode::null(out),
         },
         None => encode::null(out),
@@ -353,20 +360,19 @@ pub(crate) fn lrem(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     };
     let most = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let side = if count < 0 { Side::Right } else { Side::Left };
-    let mut positions = Vec::new();
+    let mut count = 0;
+    // The positions from the first to the last match.
+    let mut span = list.len()..0;
     search(list, element, side, usize::MAX, |position| {
-        positions.push(position);
-        positions.len() < most
+        count += 1;
+        span = span.start.min(position)..span.end.max(position + 1);
+        count < most
     })?;
-    check_work(removal_work(list.len(), positions.len()))?;
-    if side == Side::Right {
-        // `remove_each` needs ascending positions.
-        positions.reverse();
+    check_work(removal_work(list.len(), count))?;
+    if count > 0 {
+        call.edit(key, |list: &mut ListEdit| list.remove_equal(element, span, count))?;
     }
-    if !positions.is_empty() {
-        call.edit(key, |list: &mut ListEdit| list.remove_each(&positions))?;
-    }
-    encode::integer(out, positions.len() as i64);
+    encode::integer(out, count as i64);
     Ok(())
 }
 
@@ -494,13 +500,13 @@ fn move_one(
     // expiry.
     let is_same = source == destination;
     let moved = call.edit(source, |list: &mut ListEdit| {
-        let moved = from.pop(list, |element| element.text(&mut [0; 20]).to_vec());
+        let moved = from.pop(list, |element| element.text(&mut [0; 20]).to_vec())?;
         let moved = moved.expect("an existing list is not empty");
         if is_same {
             to.push(list, &moved);
         }
-        moved
-    })?;
+        Ok::<_, Failure>(moved)
+    })??;
     if !is_same {
         call.edit(destination, |list| to.push(list, &moved))?;
     }

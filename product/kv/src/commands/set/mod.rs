@@ -17,7 +17,7 @@ use crate::execute::number::{at_least, not_lowest};
 use crate::execute::pages::MemberPage;
 use crate::execute::{
     Failure, Lookup, ReadCall, WriteCall, check_work, memory, record_work, replicated_work_max,
-    reserve, reserve_work, work_max, write_all,
+    reserve, reserve_popped, reserve_work, work_max, write_all, write_one,
 };
 use crate::values::set_algebra::{self, Member};
 use crate::values::{Set, SetEdit, removal_work};
@@ -105,17 +105,17 @@ pub(crate) fn spop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// Pops one random member, and replies with it, or with null for a missing key.
 fn pop_one(call: &mut WriteCall<'_>, key: &[u8], out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut random = call.random();
-    let exists = call.edit(key, |set: &mut SetEdit| {
+    call.edit(key, |set: &mut SetEdit| {
         let len = set.view().len();
-        if len > 0 {
-            set.remove_at(random.below(len), |[member]| member.write_to(out));
+        if len == 0 {
+            encode::null(out);
+            return Ok(());
         }
-        len > 0
-    })?;
-    if !exists {
-        encode::null(out);
-    }
-    Ok(())
+        let position = random.below(len);
+        reserve_popped(set.view().rows().at(position)[0].text_len())?;
+        set.remove_at(position, |[member]| member.write_to(out));
+        Ok(())
+    })?
 }
 
 /// `SRANDMEMBER key [count]`: a negative count may return a member several times.
@@ -128,7 +128,7 @@ pub(crate) fn srandmember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let set = call.set(call.arg(1))?;
     let Some(count) = count else {
         match set {
-            Some(set) => set.rows().at(call.random().below(set.len()))[0].write_to(out),
+            Some(set) => write_one(set.rows().at(call.random().below(set.len()))[0], out)?,
             None => encode::null(out),
         }
         return Ok(());

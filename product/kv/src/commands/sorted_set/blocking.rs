@@ -11,7 +11,7 @@
 //!
 //! The caller has checked the arity, and replaces a partly written reply with the error.
 
-use super::{End, MultiPop, SortedSetEdit, pop_first, zmpop_arguments};
+use super::{End, MultiPop, SortedSetEdit, pop_first, pop_one, zmpop_arguments};
 use crate::args::Args;
 use crate::execute::{Failure, Lookup, WriteCall, null_array, timeout};
 use flotilla_resp::encode;
@@ -35,17 +35,11 @@ fn pop(call: &mut WriteCall<'_>, end: End, out: &mut Vec<u8>) -> Result<(), Fail
     timeout::check_last(call.args)?;
     // The keys stand between the name and the timeout.
     for key in call.args.iter().skip(1).take(call.args.len() - 2) {
-        let Some(set) = call.sorted_set(key)? else { continue };
-        // A sorted set that exists is not empty.
-        let position = if end == End::Lowest { 0 } else { set.len() - 1 };
-        encode::array_header(out, 3);
-        encode::bulk(out, key);
-        return call.edit(key, |set: &mut SortedSetEdit| {
-            set.remove_at(position, |score, member| {
-                encode::bulk(out, member);
-                encode::double(out, score);
-            });
-        });
+        if call.sorted_set(key)?.is_some() {
+            encode::array_header(out, 3);
+            encode::bulk(out, key);
+            return call.edit(key, |set: &mut SortedSetEdit| pop_one(set, end, out))?;
+        }
     }
     null_array(call.args, out);
     Ok(())

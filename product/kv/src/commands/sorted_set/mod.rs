@@ -24,7 +24,8 @@ use crate::execute::number::{double, integer};
 use crate::execute::options::Keyword;
 use crate::execute::pages::MemberPage;
 use crate::execute::{
-    Failure, Lookup, ReadCall, WriteCall, null_array, reply_max, reserve, reserve_work, spend,
+    Failure, Lookup, ReadCall, WriteCall, null_array, reply_max, reserve, reserve_popped,
+    reserve_work, spend,
 };
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
@@ -375,12 +376,7 @@ fn pop_from(
         // A shortcut for the usual pop, with the same result as the code below.
         if count == 1 && shape == Shape::Flat && len > 0 {
             encode::array_header(out, 2);
-            set.remove_at(if end == End::Lowest { 0 } else { len - 1 }, |score, member| {
-                encode::bulk(out, member);
-                encode::double(out, score);
-            });
-            spend(POPPED_ELEMENTS);
-            return Ok(());
+            return pop_one(set, end, out);
         }
         let count = count.min(len);
         reserve_work(count * POPPED_ELEMENTS)?;
@@ -398,6 +394,19 @@ fn pop_from(
         set.remove_range(positions);
         Ok(())
     })?
+}
+
+/// Pops one member from a sorted set that is not empty, and appends the member and its score.
+fn pop_one(set: &mut SortedSetEdit, end: End, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let position = if end == End::Lowest { 0 } else { set.view().len() - 1 };
+    let popped = set.view().entries(position).next();
+    reserve_popped(popped.map_or(0, |(_, member)| member.len()))?;
+    spend(POPPED_ELEMENTS);
+    set.remove_at(position, |score, member| {
+        encode::bulk(out, member);
+        encode::double(out, score);
+    });
+    Ok(())
 }
 
 /// `ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]`

@@ -166,6 +166,52 @@ fn full_shard_drains_a_queue_only_in_pieces() {
 }
 
 #[test]
+fn full_shard_pops_one_long_element_in_each_entry() {
+    for (fill, pop, start) in [
+        ("RPUSH k #", "LPOP k", "$500"),
+        ("RPUSH k #", "BRPOP k 0", "*2"),
+        ("RPUSH k #", "LMOVE k {k}2 LEFT LEFT", "$500"),
+        ("SADD k #", "SPOP k", "$500"),
+        ("ZADD k 1 #", "ZPOPMIN k", "*2"),
+        ("ZADD k 1 #", "BZPOPMAX k 0", "*3"),
+    ] {
+        let mut shard = Shard::new(0);
+        for letter in ["a", "b", "c"] {
+            shard.pipeline(&[&fill.replace('#', &letter.repeat(5_000_000))]);
+        }
+        assert_eq!(shard.pipeline(&[pop; 3]), [start; 3], "{pop}");
+        assert_eq!(shard.final_grants, 3, "{pop}");
+        shard.pipeline(&[&fill.replace('#', &"a".repeat(13 << 20))]);
+        shard.refuses(&commands(&[pop]));
+    }
+}
+
+#[test]
+fn lrem_of_a_long_list_builds_no_second_list() {
+    let mut shard = Shard::new(0);
+    let elements = format!(" x {}", "y".repeat(2_000)).repeat(3_000);
+    shard.pipeline(&[&format!("RPUSH k{elements}")]);
+    assert_eq!(shard.pipeline(&["LREM k -2500 x", "LPOS k x RANK -1"]), [":250", ":998"]);
+    assert!(!shard.machine.has_garbage());
+    let mut twin = Shard::new(0);
+    let kept =
+        [&elements[..500 * 2_003], &format!(" {}", "y".repeat(2_000)).repeat(2_500)].concat();
+    twin.pipeline(&[&format!("RPUSH k{kept}")]);
+    assert_eq!(shard.machine.keys_digest(), twin.machine.keys_digest());
+}
+
+#[test]
+fn listing_of_the_keys_of_sort_needs_memory() {
+    let mut shard = Shard::new(0);
+    shard.fill("RPUSH k #", 1_000, 10);
+    let sort = command(&format!("SORT k BY {}*", "w".repeat(10_000)));
+    let state = &mut shard.machine.state;
+    state.limit_memory(MIB);
+    assert_eq!(crate::scripts::pattern_keys(state, sort.as_args(), 1, usize::MAX), None);
+    assert!(state.has_exceeded_memory());
+}
+
+#[test]
 fn script_is_limited_by_its_heap_its_reply_and_its_data() {
     let mut shard = Shard::new(12 * MIB);
     for text in [
