@@ -164,6 +164,12 @@ pub const UNTRIED_INSTRUCTIONS_MAX: u64 = 100_000_000;
 /// Below feature level 2, every script has this limit.
 pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
 
+/// Memory of the values that a library's code builds in `FUNCTION LOAD`.
+///
+/// The command fails. Each replica loads the library again for later calls, whatever memory is free
+/// by then.
+pub(crate) const LIBRARY_HEAP_BYTES_MAX: usize = 16 << 20;
+
 /// Lua instructions of a script on the event loop.
 ///
 /// The script starts again on the job thread. The limit takes 4 ms in an empty loop, and up to 100

@@ -124,7 +124,17 @@ impl Engine {
 
     /// Loads a function library without keeping it. Fails with the error reply of `FUNCTION LOAD`.
     pub fn library(&mut self, code: &[u8], level: u8) -> Result<Library, String> {
-        self.with_interpreter(level, None, |interpreter| interpreter.load_library(code))
+        self.library_within(code, level, None)
+    }
+
+    /// Like [`Engine::library`], with a limit as in [`Run::heap_bytes_max`].
+    pub fn library_within(
+        &mut self,
+        code: &[u8],
+        level: u8,
+        heap_bytes_max: Option<usize>,
+    ) -> Result<Library, String> {
+        self.with_interpreter(level, None, |it| it.load_library(code, heap_bytes_max))
     }
 
     /// Runs a script and returns its reply. `call` executes the script's commands.

@@ -217,7 +217,7 @@ impl Interpreter {
             self.current = self.next_long_state();
         }
         let program = if is_library {
-            let library = Some(self.load_library(run.script)?);
+            let library = Some(self.load_library(run.script, None)?);
             let sha1 = String::new();
             let flags = Flags::default();
             Program { snapshot: self.machine().save(), state: self.current, sha1, flags, library }
@@ -255,7 +255,11 @@ impl Interpreter {
 
     /// Runs the code of a library in a cleared state, which registers its functions. An error is
     /// the text of the reply.
-    pub(crate) fn load_library(&mut self, code: &[u8]) -> Result<Library, String> {
+    pub(crate) fn load_library(
+        &mut self,
+        code: &[u8],
+        heap_bytes_max: Option<usize>,
+    ) -> Result<Library, String> {
         self.clear();
         let name = name_of_library(code, self.machine().lua().dialect())?;
         *self.machine().lua().session() = Session { is_loading: true, ..Session::default() };
@@ -263,6 +267,7 @@ impl Interpreter {
             let text = text.replace(['\r', '\n'], " ");
             format!("ERR Error compiling function: {text}")
         })?;
+        self.machine().limit_heap(heap_bytes_max);
         self.machine().begin_loading();
         // Never called: a library that is loading has no `redis.call`.
         let mut call = |_: &crate::Command<'_>| Value::Null;

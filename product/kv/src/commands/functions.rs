@@ -13,16 +13,21 @@
 //!   refuses code long before the limit of all scripts, but does not count the `#!` line. A script
 //!   with megabytes in that line may not fit even alone, and evicts all others before it fails.
 
-use flotilla_lua::Function;
+use flotilla_lua::{Function, Limit};
 use flotilla_resp::encode;
 
 use crate::args::Args;
 use crate::commands::generic::dump;
 use crate::execute::{Failure, ReadCall, WriteCall};
 use crate::functions::{FLUSHED, LIBRARIES, SCRIPTS, encode_library, libraries};
+use crate::level::Gate;
+use crate::limits::LIBRARY_HEAP_BYTES_MAX;
 use crate::metadata::{Kind, Metadata, MetadataChange, MetadataKind};
 use crate::parse::Glob;
 use crate::scripts::with_engine;
+
+const LIBRARY_TOO_LARGE: &str = "OOM the library builds over 16 MiB of values while it loads: \
+    build them in its functions, or keep them in keys";
 
 /// The error text for a command that was rejected without any change.
 type Refused = String;
@@ -40,7 +45,13 @@ fn check_library(
     if !may_replace && metadata.get(LIBRARIES, name.as_bytes()).is_some() {
         return Err(format!("ERR Library '{name}' already exists"));
     }
-    let library = with_engine(|engine| engine.library(code, level))?;
+    // Live values may fill half of a heap.
+    let heap_bytes_max = Gate::MeteredMemory.is_open(level).then_some(2 * LIBRARY_HEAP_BYTES_MAX);
+    let library = with_engine(|engine| {
+        let loaded = engine.library_within(code, level, heap_bytes_max);
+        let lacks_memory = loaded.is_err() && engine.stopped() == Some(Limit::FreeMemory);
+        if lacks_memory { Err(LIBRARY_TOO_LARGE.to_owned()) } else { loaded }
+    })?;
     // The library that is replaced gives up its functions, so only the others count.
     // `libraries` gives each name with the library's SHA-1, functions and code.
     for (_, (_, functions, _)) in libraries(metadata).filter(|(other, _)| *other != name) {

@@ -212,6 +212,20 @@ fn listing_of_the_keys_of_sort_needs_memory() {
 }
 
 #[test]
+fn library_that_builds_much_while_it_loads_is_refused() {
+    let load = |doublings: usize| {
+        let code = format!(
+            "#!lua name=l\nlocal s = 'x' for i = 1, {doublings} do s = s .. s end \
+             redis.register_function('f', function() return #s end)"
+        );
+        [ArgsBuf::from_slices(&[b"FUNCTION", b"LOAD", code.as_bytes()])]
+    };
+    let mut shard = Shard::new(0);
+    assert_eq!(shard.send(&load(25), false), ["-OOM"]);
+    assert_eq!(shard.send(&load(22), false), ["$1"]);
+}
+
+#[test]
 fn script_is_limited_by_its_heap_its_reply_and_its_data() {
     let mut shard = Shard::new(12 * MIB);
     for text in [
