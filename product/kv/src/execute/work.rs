@@ -22,7 +22,7 @@ use super::{Failure, MAX_REPLY_BYTES, NEEDS_MEMORY, READ_REPLY_COPIES, event_loo
 use crate::level::{Gate, is_gate_open};
 use crate::limits::{
     LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_VALUE_BYTES,
-    SMALL_WORK_MAX, STRING_BYTES_MAX, WORK_MAX,
+    SMALL_WORK_MAX, STRING_BYTES_MAX, WORK_MAX, WRITE_BYTES_MAX,
 };
 pub(crate) use crate::values::string::BYTES_PER_ELEMENT;
 
@@ -87,7 +87,14 @@ pub(crate) fn reply_max() -> usize {
 /// The same without a lowered limit, and whatever the memory.
 #[inline]
 pub(crate) fn full_reply_max() -> usize {
-    if is_gate_open(Gate::LargeValues) { REPLY_LIMIT.get() } else { MAX_REPLY_BYTES }
+    if is_gate_open(Gate::StringPieces) {
+        // A write such as `GETDEL` must be able to return the longest string.
+        REPLY_LIMIT.get().max(WRITE_BYTES_MAX)
+    } else if is_gate_open(Gate::LargeValues) {
+        REPLY_LIMIT.get()
+    } else {
+        MAX_REPLY_BYTES
+    }
 }
 
 /// The longest string that the running command may build.

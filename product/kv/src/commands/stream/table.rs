@@ -373,7 +373,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                   blocking for new ones, or returns the consumer's pending entries.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
                  [NOACK] STREAMS key [key ...] id [id ...]",
-        difference: "Fails if the entries exceed 160 MiB, so use `COUNT`; streams of other shards \
+        difference: "Fails if the entries exceed 544 MiB, so use `COUNT`; streams of other shards \
                      still deliver theirs. A cross-shard script, or a cross-shard transaction with \
                      other keys, copies the entire streams outside the shard that runs it. `CLAIM` \
                      examines the `COUNT` idlest pending entries, but at least 100,000, and orders \

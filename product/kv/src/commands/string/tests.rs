@@ -201,8 +201,9 @@ fn string_may_have_512_mib() {
     assert_eq!(run(machine, &format!("SETBIT k {last_bit} 1")), ":0");
     assert_eq!(run(machine, "BITPOS k 1 -9"), format!(":{last_bit}"));
     assert!(run(machine, "APPEND k x").starts_with("-ERR string exceeds"));
-    assert_eq!(run_within(machine, &words_of("GETDEL k"), usize::MAX), None, "no write's reply");
     assert_eq!(run(machine, "STRLEN k"), format!(":{STRING_BYTES_MAX}"));
+    let reply = run_within(machine, &words_of("GETDEL k"), usize::MAX);
+    assert!(reply.is_some_and(|reply| reply.len() > STRING_BYTES_MAX));
 }
 
 #[test]

@@ -26,6 +26,21 @@ impl Shard {
     /// Applies commands as one batch, and further entries until all have their replies. Returns the
     /// start of each reply.
     fn send(&mut self, commands: &[ArgsBuf], are_joined: bool) -> Vec<String> {
+        let batch = self.batch(commands, |at| are_joined && at + 1 < commands.len());
+        let mut answers = Answers::default();
+        self.apply(Some(&batch), &mut answers);
+        while self.machine.has_deferred() {
+            self.apply(None, &mut answers);
+        }
+        let start = |answer| {
+            let reply = answers.reply(answer);
+            String::from_utf8_lossy(&reply[..reply.len().min(4)]).trim().to_owned()
+        };
+        answers.iter().map(start).collect()
+    }
+
+    /// Encodes commands, of which those at some positions are joined to the next one.
+    fn batch(&mut self, commands: &[ArgsBuf], is_joined: impl Fn(usize) -> bool) -> Vec<u8> {
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let unsettled = Some(Vec::new());
         let head = ChunkHead { origin, epoch: 1, acked: self.last_seq, floor: 0, unsettled };
@@ -36,18 +51,9 @@ impl Shard {
             let spec = crate::command::entry_of(args).expect("the command exists");
             let key = spec.keys(args).ok().and_then(|mut keys| keys.next());
             let slot = key.map_or(WHOLE_SHARD, |(_, key)| slot_of(key).0);
-            batch.push(self.last_seq, slot, 0, are_joined && at + 1 < commands.len(), args);
+            batch.push(self.last_seq, slot, 0, is_joined(at), args);
         }
-        let mut answers = Answers::default();
-        self.apply(Some(&batch.finish()), &mut answers);
-        while self.machine.has_deferred() {
-            self.apply(None, &mut answers);
-        }
-        let start = |answer| {
-            let reply = answers.reply(answer);
-            String::from_utf8_lossy(&reply[..reply.len().min(4)]).trim().to_owned()
-        };
-        answers.iter().map(start).collect()
+        batch.finish()
     }
 
     fn apply(&mut self, batch: Option<&[u8]>, answers: &mut Answers) {
@@ -147,6 +153,15 @@ fn prepare_reserves_memory_for_a_commit_without_a_limit() {
     assert!(shard.machine.key_count() == 0 && shard.machine.memory() >= 2_000_000);
     shard.send(&[Finish { id: ID, is_committed: true, results: None }.encode()], false);
     assert!(shard.machine.key_count() == 1 && shard.machine.memory() < 3 * MIB);
+}
+
+#[test]
+fn abort_of_a_deferred_prepare_ends_its_wait_for_memory() {
+    let mut shard = Shard::new(3 * MIB);
+    let abort = Finish { id: ID, is_committed: false, results: None }.encode();
+    let batch = shard.batch(&[hold(), command("SETRANGE a 1999999 x"), abort], |at| at == 0);
+    shard.apply(Some(&batch), &mut Answers::default());
+    assert_eq!((shard.machine.has_deferred(), shard.machine.memory_wait()), (false, None));
 }
 
 #[test]

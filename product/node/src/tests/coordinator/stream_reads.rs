@@ -102,11 +102,11 @@ fn reply_above_the_limit_is_an_error_and_delivers_nothing() {
     add_long_entry(&mut host);
     answer(&mut host, "XREADGROUP GROUP g x STREAMS a >");
     for line in [
-        format!("XREADGROUP GROUP g x STREAMS {}", repeated(161)),
-        format!("XCLAIM a g y 0 {}", "1 ".repeat(161)),
+        format!("XREADGROUP GROUP g x STREAMS {}", repeated(545)),
+        format!("XCLAIM a g y 0 {}", "1 ".repeat(545)),
     ] {
         let reply = answer(&mut host, &line);
-        assert!(reply.starts_with("-ERR the reply would be longer than 160 MiB"));
+        assert!(reply.starts_with("-ERR the reply would be longer than 544 MiB"));
         let pending = answer(&mut host, "XPENDING a g - + 1 x");
         assert!(pending.ends_with(":1\r\n"), "one delivery: {pending}");
     }
