@@ -91,7 +91,7 @@ pub(crate) fn reserve_shared(bytes: usize) -> Result<(), Failure> {
     if bytes > left.bytes { Err(Failure::NeedsMemory) } else { Ok(()) }
 }
 
-/// Fails unless the copies of a reply of this length fit into the memory, and into the limit on work.
+/// Fails unless the copies of a reply of this length fit into the limits on memory and on work.
 #[inline]
 pub(crate) fn reserve_reply(bytes: usize) -> Result<(), Failure> {
     if bytes <= SHORT_REPLY_BYTES_MAX { Ok(()) } else { reserve_long_reply(bytes) }
@@ -103,7 +103,7 @@ fn reserve_long_reply(bytes: usize) -> Result<(), Failure> {
     if bytes > reply_bytes_left() { Err(Failure::NeedsMemory) } else { Ok(()) }
 }
 
-/// Like [`reserve_reply`], before the pop of a single element. No client can ask for less than that.
+/// Like [`reserve_reply`], before the pop of a single element. No client can ask for less.
 #[inline]
 pub(crate) fn reserve_popped(bytes: usize) -> Result<(), Failure> {
     let drains = || LEFT.get().may_drain && bytes <= DRAINED_BYTES_MAX;

@@ -315,7 +315,7 @@ impl Execution<'_> {
 
 impl Machine {
     /// Runs all waiting groups that have no lock conflict, in the order of their places. A group
-    /// that leaves the queue may free further ones. An error is the place at which the entry pauses.
+    /// that leaves the queue may free further ones. An error is the place of a pause.
     pub(super) fn run_unlocked(
         &mut self,
         is_answered: &dyn Fn(Origin) -> bool,

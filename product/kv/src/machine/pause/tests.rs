@@ -4,6 +4,7 @@ use flotilla_shard::{FEATURE_LEVEL, SLOTS, ShardId, Slot, slot_of};
 
 use crate::command::{entry_of, table_version};
 use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Grant, Origin, WHOLE_SHARD};
+use crate::execute::event_loop::limit_entry;
 use crate::execute::transaction_commands::{Finish, Hold, Locking};
 use crate::execute::{compound, take_work};
 use crate::level::Gate;
@@ -252,7 +253,11 @@ fn long_arguments_and_packs_pause() {
 #[test]
 fn purge_of_many_fields_pauses() {
     let set = format!("HSETEX k PX 1 FIELDS 5000 {}", numbers(5_000, "# v"));
-    assert!(Shard::with(&["HSET k lasting v", &set]).pauses(&["HSET k f v"], 1_000));
+    let state = &mut Shard::with(&["HSET k lasting v", &set]).machine.state;
+    let slot = Some(slot_of(b"k"));
+    let scope = Scope { slot, now_ms: 2_000, ttl_clock_ms: 2_000, owned: SlotSet::all() };
+    let write = || state.try_write(&scope, command("HSET k f v").as_args(), &mut Vec::new());
+    assert!(!limit_entry(1_000, write));
 }
 
 #[test]
