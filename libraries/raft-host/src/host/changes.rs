@@ -48,11 +48,6 @@ impl Change {
         }
     }
 
-    /// Whether the change names one member, and leaves the others to the leader.
-    pub(super) fn is_of_one_member(&self) -> bool {
-        matches!(self, Self::AddVoter(_) | Self::AddLearner(_) | Self::Remove(_))
-    }
-
     /// Checks the addresses, without a look at the group.
     pub(super) fn check(&self) -> Result<(), Cause> {
         if matches!(self, Self::Members { voters, .. } if voters.is_empty()) {

@@ -135,14 +135,15 @@ impl<M: Send + 'static> Host<M> {
 
     /// Passes a caller's change to the leader, which may be this replica.
     pub(super) fn send_change(&mut self, leader: ReplicaId, id: u64, change: Change) {
-        match self.peers.route(leader) {
-            _ if leader == self.raft.id() => self.begin_change(id, None, change),
-            Some(link) if change.is_of_one_member() && self.peers.has_first_protocol(link) => {
-                let reason = "the leader has release 0.5.0: upgrade it, or call change_members";
-                self.changes.on_answer(id, Err(Cause::Invalid(reason.to_owned())));
-            }
-            _ => self.peers.send_to(leader, &Packet::Change { id, change }),
+        if leader == self.raft.id() {
+            return self.begin_change(id, None, change);
         }
+        let packet = Packet::Change { id, change };
+        if self.peers.hello_of(leader).is_some_and(|hello| hello.protocol < packet.protocol()) {
+            let reason = "the leader has release 0.5.0: upgrade it, or call change_members";
+            return self.changes.on_answer(id, Err(Cause::Invalid(reason.to_owned())));
+        }
+        self.peers.send_to(leader, &packet);
     }
 
     /// Begins the change `id`, or answers with a refusal. `origin` is the link to the replica that
@@ -229,7 +230,6 @@ impl<M: Send + 'static> Host<M> {
         }
         running.advanced_at = self.now;
         match running.origin {
-            Some(link) if self.peers.has_first_protocol(link) => {}
             Some(link) => self.peers.send(link, &Packet::ChangeAdvances { id: running.id }),
             None => self.changes.on_progress(running.id, self.now),
         }

@@ -144,9 +144,8 @@ impl<M: Send + 'static> Host<M> {
         }
         let configuration = self.raft.configuration();
         for (replica, link) in self.peers.routes() {
-            let is_removed =
-                !configuration.is_member(replica) && replica <= configuration.highest_id();
-            if is_removed && !self.peers.has_first_protocol(link) {
+            // A higher id may still be added.
+            if !configuration.is_member(replica) && replica <= configuration.highest_id() {
                 self.peers.send(link, &Packet::Removed(self.raft.commit_index()));
             }
         }
@@ -284,7 +283,8 @@ mod tests {
     use flotilla_raft::{Entry, Payload, Term};
     use flotilla_storage::{MemoryDisk, Options};
 
-    use super::super::{AnyMachine, Event, FrameOutcome, Job};
+    use super::super::identity::Identity;
+    use super::super::{AnyMachine, Change, Event, FrameOutcome, Job, Request};
     use super::*;
     use crate::{COMMAND_BYTES_MAX, Config, Snapshot, StateMachine};
 
@@ -352,6 +352,41 @@ mod tests {
             entries: long_entries(prev_index + 1..=last_index),
         };
         Message { from: ReplicaId(2), to: ReplicaId(1), term: Term(1), body }
+    }
+
+    /// Opens a link to a replica of the host's group.
+    fn connect(host: &mut Host<Stateless>, own: ReplicaId, protocol: u64) {
+        let mut identity = Identity { address: "b:1".to_owned(), ..host.identity.clone() };
+        identity.group.as_mut().expect("a founder has a group").own = own;
+        host.on_connected(LinkId(1), None);
+        host.peers.flush::<Stateless>(&mut Vec::new());
+        let hello = Hello { run: 1, identity, founders: Vec::new(), protocol, version: 0 };
+        host.on_hello(LinkId(1), Box::new(hello));
+    }
+
+    #[test]
+    fn peer_of_release_0_5_is_not_told_of_its_removal() {
+        for (protocol, packets) in [(0, 0), (1, 1)] {
+            let mut host = sole_founder();
+            connect(&mut host, ReplicaId(0), protocol);
+            let mut outputs: Vec<Output<Stateless>> = Vec::new();
+            host.peers.flush(&mut outputs);
+            assert_eq!(outputs.len(), packets);
+        }
+    }
+
+    #[test]
+    fn change_of_one_member_under_a_leader_of_release_0_5_is_not_applied() {
+        let mut host = sole_founder();
+        connect(&mut host, ReplicaId(2), 0);
+        host.on_message(append(0, 0, 0));
+        let (reply, mut result) = tokio::sync::oneshot::channel();
+        host.on_request(Request::Change { change: Change::AddVoter("c:1".to_owned()), reply });
+        host.send_requests();
+        let Ok(Err(crate::Error::NotApplied(cause))) = result.try_recv() else {
+            panic!("the change fails at once")
+        };
+        assert!(cause.to_string().contains("the leader has release 0.5.0"), "{cause}");
     }
 
     #[test]

@@ -169,6 +169,26 @@ pub(crate) fn packet_length(prefix: [u8; 4]) -> Option<usize> {
 }
 
 impl Packet {
+    /// The first protocol that has this packet.
+    pub(super) fn protocol(&self) -> u64 {
+        match self {
+            Self::Hello(_)
+            | Self::Seen(_)
+            | Self::Ping { .. }
+            | Self::Message(_)
+            | Self::Signal(_)
+            | Self::Propose { .. }
+            | Self::Refused { .. }
+            | Self::Change { change: Change::Members { .. } | Change::Leader(_), .. }
+            | Self::Changed { .. }
+            | Self::Chunk(_) => 0,
+            Self::Change { .. }
+            | Self::ChangeAdvances { .. }
+            | Self::Removed(_)
+            | Self::Digest { .. } => 1,
+        }
+    }
+
     /// Appends the whole packet, with its length.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();

@@ -159,9 +159,12 @@ impl Peers {
         gone.chain(moved.map(|(replica, _)| replica)).copied().collect()
     }
 
-    /// Queues a packet on a link, or drops it if the link is closed.
+    /// Queues a packet on a link. Drops the packet if the link is closed, or if its peer has an older
+    /// release, which would close the link at such a packet.
     pub(super) fn send(&mut self, id: LinkId, packet: &Packet) {
-        if let Some(link) = self.links.get_mut(&id) {
+        if let Some(link) = self.links.get_mut(&id)
+            && packet.protocol() <= link.hello.as_ref().map_or(0, |hello| hello.protocol)
+        {
             packet.encode(&mut link.unsent);
         }
     }
@@ -198,12 +201,6 @@ impl Peers {
     /// The replica at the other end of a link, if that replica is in this group.
     pub(super) fn replica_on(&self, id: LinkId) -> Option<ReplicaId> {
         self.links.get(&id)?.replica
-    }
-
-    /// Whether a link's peer is of release 0.5.0, and would close the link at a newer packet.
-    pub(super) fn has_first_protocol(&self, id: LinkId) -> bool {
-        let hello = self.links.get(&id).and_then(|link| link.hello.as_ref());
-        hello.is_some_and(|hello| hello.protocol == 0)
     }
 
     /// The replicas of the group that have a link, each with the link for its packets.
