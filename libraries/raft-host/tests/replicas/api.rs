@@ -132,6 +132,8 @@ async fn survivor_recovers_at_a_new_address_and_takes_new_members() {
     let foreign = Failure::ForeignDirectory(format!("belongs to {}", moved.address));
     assert_eq!(failure(old.clone()).await, foreign);
     let replica = start(&moved).await;
+    let members = replica.status().await.expect("the replica runs").members;
+    assert_eq!(Vec::from_iter(members.iter().map(|it| &it.address)), [&moved.address]);
 
     // A new replica may take the survivor's former address.
     let joiner = start(&Config::joining(root.path().join("joiner"), &old.address)).await;
