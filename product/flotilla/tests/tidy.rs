@@ -499,6 +499,8 @@ fn documents() -> Vec<PathBuf> {
     let at_the_top = fs::read_dir(root()).expect("the root can be read");
     let at_the_top = at_the_top.map(|entry| entry.expect("the root can be read").path());
     documents.extend(at_the_top.filter(|path| is_kind(path, "md")));
+    // A package may take a page along by a link. The page is checked at its own place.
+    documents.retain(|path| !path.is_symlink());
     documents
 }
 

@@ -118,7 +118,7 @@ impl<M: Send + 'static> Simulation<M> {
     }
 
     /// Runs a group for each seed, and returns the first fault of the machine. A run proposes about
-    /// 600 results of `command`, which should draw all its choices from the given generator.
+    /// 500 results of `command`, which should draw all its choices from the given generator.
     ///
     /// Panics if there is no seed.
     pub fn run<C: Into<Vec<u8>>>(
