@@ -73,7 +73,8 @@ impl Config {
     }
 
     /// Returns the settings for a replica that never founds a group. On an empty directory, the
-    /// replica waits for [`Replica::change_members`](crate::Replica::change_members) to add it.
+    /// replica waits for a member to add it, as by
+    /// [`Replica::add_voter`](crate::Replica::add_voter).
     pub fn joining(directory: impl Into<PathBuf>, address: impl Into<String>) -> Self {
         Self {
             directory: directory.into(),

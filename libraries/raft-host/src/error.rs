@@ -102,7 +102,7 @@ pub enum Failure {
     ForeignDirectory(String),
     /// The directory has lost data that other members can't supply.
     #[error(
-        "the directory is damaged: {0}. Start on an empty directory and call change_members at \
+        "the directory is damaged: {0}. Start on an empty directory and call add_voter at \
          another member; without other members, see force_recovery"
     )]
     Damaged(String),

@@ -2,7 +2,8 @@
 //!
 //! You write a [`StateMachine`], and give each [`Replica`] a directory and the addresses of its
 //! group. This crate supplies the rest around the core of [`flotilla_raft`]: the log, the links,
-//! snapshots, retries and changes of members. The crate runs on Linux.
+//! snapshots, retries and changes of members. The crate runs on Linux, and for development on other
+//! Unix systems.
 //!
 //! ```
 //! use std::io::{self, Read};
@@ -39,8 +40,8 @@
 //! ```
 //!
 //! A [`DiskMachine`] keeps its state in files instead. `examples/hash_table.rs` and
-//! `examples/sqlite.rs` are whole services, and `docs/raft-library.md` in the repository is the
-//! guide.
+//! `examples/sqlite.rs` are whole services, and the package's `guide.md` is the guide.
+//! [`simulation`] tests your machine under seeded faults.
 //!
 //! # Guarantees
 //!

@@ -38,7 +38,7 @@ pub fn inspect(directory: impl AsRef<Path>) -> Result<Survivor, Failure> {
 /// 1. Stop all survivors, and [`inspect`] their directories.
 /// 2. Call this function for the one with the greatest [`Survivor::last_entry`], and start it.
 /// 3. Start the others on empty directories with [`Config::joining`](crate::Config::joining),
-///    and add them with [`Replica::change_members`](crate::Replica::change_members).
+///    and add them with [`Replica::add_voter`](crate::Replica::add_voter).
 ///
 /// The new group ignores the members of the old one, and refuses its tickets.
 pub fn force_recovery(directory: impl AsRef<Path>) -> Result<Survivor, Failure> {

@@ -125,7 +125,7 @@ pub enum Problem {
     #[error("is repairing a damaged file")]
     Repairing,
     /// The replica at this address runs on a new directory, and waits to be added again.
-    #[error("runs on a new directory: call change_members to add it again")]
+    #[error("runs on a new directory: call add_voter or add_learner to add it again")]
     NewDirectory,
     /// The replica at this address belongs to another group, or was given other founders.
     #[error("belongs to another group")]

@@ -122,6 +122,13 @@ fn describe_snapshots(before: &Status, after: &Status, lines: &mut Vec<Line>) {
             lines.push((Level::Info, format!("{} gets {snapshot}, {bytes} bytes", transfer.to)));
         }
     }
+    // A short transfer may begin and end between two reports.
+    if after.counters.snapshots_sent > before.counters.snapshots_sent {
+        lines.push((Level::Info, "has delivered a snapshot".to_owned()));
+    }
+    if after.counters.snapshots_received > before.counters.snapshots_received {
+        lines.push((Level::Info, "has received a snapshot".to_owned()));
+    }
     if after.snapshot_index != before.snapshot_index {
         lines.push((Level::Info, format!("has a snapshot at index {}", after.snapshot_index)));
     }

@@ -25,9 +25,8 @@
 //! # }
 //! use flotilla_raft_host::simulation::Simulation;
 //!
-//! Simulation::in_memory(Journal::default)
-//!     .run(0..2, |random| format!("line {}", random.below(100)))
-//!     .unwrap();
+//! let simulation = Simulation::in_memory(Journal::default).with_view(|it| it.0.clone());
+//! simulation.run(0..2, |random| format!("line {}", random.below(100))).unwrap();
 //! ```
 //!
 //! The simulation finds only differences that a reply, a digest or a view shows. A seed repeats its

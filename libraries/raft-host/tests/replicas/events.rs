@@ -66,6 +66,8 @@ async fn leaders_members_snapshots_and_failing_links_get_a_line_each() {
     let joiner = start(&second).await;
     replica.add_voter(peer).await.expect("both replicas run");
     logged(&first, &format!("{peer} is a voter")).await;
+    logged(&first, "has delivered a snapshot").await;
+    logged(&second, "has received a snapshot").await;
     replica.transfer_leadership(peer).await.expect("both replicas run");
     logged(&first, &format!("follows {peer} in term")).await;
     assert_eq!(joiner.stop().await, Ok(()));
