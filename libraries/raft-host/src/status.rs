@@ -89,7 +89,8 @@ pub struct Counters {
     pub log_writes: u64,
     /// The bytes of those writes, with their padding.
     pub log_written_bytes: u64,
-    /// The snapshots that this replica has written of its own state.
+    /// The snapshots that this replica has written of its own state. A machine on disk also counts
+    /// each sync after which the log drops entries.
     pub snapshots_taken: u64,
     /// The snapshots that this replica has delivered to other members.
     pub snapshots_sent: u64,

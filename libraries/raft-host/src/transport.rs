@@ -3,12 +3,16 @@
 //! `driver/links.rs` runs TLS and the packets over each stream.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
-use std::panic::AssertUnwindSafe;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::error::panic_text;
 
 /// Opens and accepts the byte streams between the members of one group, in place of TCP. See
 /// [`Config::with_transport`](crate::Config::with_transport).
@@ -21,7 +25,7 @@ pub trait Transport: Send + Sync + 'static {
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
 
     /// Opens a stream to the member of this group that has this address. The replica waits five
-    /// seconds, and repeats the call after an error, whose text appears in the status.
+    /// seconds, and repeats the call after an error or a panic, whose text appears in the status.
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
     /// Waits for the next stream that another member has opened. After an error, the replica logs
@@ -60,12 +64,21 @@ impl AnyTransport {
     }
 
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Box<dyn Stream>> {
-        self.0.connect_boxed(address).await
+        without_panic(self.0.connect_boxed(address)).await
     }
 
     pub(crate) async fn accept(&self) -> io::Result<Box<dyn Stream>> {
-        self.0.accept_boxed().await
+        without_panic(self.0.accept_boxed()).await
     }
+}
+
+/// Turns a panic into an error. The host waits for the end of each dial before it dials again.
+async fn without_panic(mut opening: Opening<'_>) -> io::Result<Box<dyn Stream>> {
+    poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| opening.as_mut().poll(context))) {
+        Ok(polled) => polled,
+        Err(panic) => Poll::Ready(Err(io::Error::other(panic_text(&*panic)))),
+    })
+    .await
 }
 
 impl Clone for AnyTransport {

@@ -59,6 +59,8 @@ pub(super) struct Compaction {
     is_wanted: bool,
     /// Whether a peer waits for a newer snapshot.
     is_requested: bool,
+    /// Whether the last file has found the disk full.
+    lacks_room: bool,
     /// A machine on disk keeps its snapshot until this time.
     kept_until: Time,
     /// The earliest start of the next file; [`Time::NEVER`] while one is being written.
@@ -177,6 +179,12 @@ impl Compaction {
         self.not_before = if has_found_room { now } else { now + RETRY_MICROS };
         // A peer that still waits asks again.
         self.is_requested &= has_found_room;
+        self.lacks_room = !has_found_room;
+    }
+
+    /// Whether a peer waits for a snapshot, and the disk has had room so far.
+    pub(super) fn is_preparing(&self) -> bool {
+        self.is_requested && !self.lacks_room
     }
 
     /// Whether the newest file must be replaced, and too few later entries are applied. The caller

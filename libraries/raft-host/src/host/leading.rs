@@ -242,8 +242,9 @@ impl<M: Send + 'static> Host<M> {
             distance.entries += core.last_index.0 - follower.matched.0;
             if let Some(bytes) = self.transfers.stored_bytes_at(follower.id) {
                 *distance.snapshot_bytes.get_or_insert(0) += bytes;
-            } else if follower.next < core.first_index && self.peers.is_fit(follower.id) {
-                distance.awaits_leader = true;
+            } else if self.peers.is_fit(follower.id) {
+                distance.awaits_leader |=
+                    self.compaction.is_preparing() || self.transfers.has_file_for(follower.id);
             }
         }
         distance

@@ -70,6 +70,11 @@ impl Transfers {
         }
     }
 
+    /// Whether a file is on its way to a replica, or waits for its outline.
+    pub(super) fn has_file_for(&self, to: ReplicaId) -> bool {
+        self.sending.contains_key(&to)
+    }
+
     /// The bytes that a replica has of the file on its way there; `None` before the first offer.
     pub(super) fn stored_bytes_at(&self, to: ReplicaId) -> Option<u64> {
         let sender = self.sending.get(&to)?.sender.as_ref()?;

@@ -56,8 +56,8 @@ pub(super) struct World<P: Program> {
     /// The number of snapshots that hosts have restored.
     pub(super) restores: u64,
     links: BTreeMap<LinkId, Link>,
-    /// The future, by time and a serial number.
-    agenda: BTreeMap<(u64, u64), (usize, Due<P::Machine>)>,
+    /// The future: what is due at which node.
+    agenda: BTreeMap<Moment, (usize, Due<P::Machine>)>,
     serial: u64,
 }
 
@@ -79,6 +79,9 @@ pub(super) struct Node<P: Program> {
     /// The end of the last job, since jobs keep their order.
     pub(super) jobs_end_at: u64,
 }
+
+/// A time, and a serial number that orders the events of that time.
+type Moment = (u64, u64);
 
 struct Link {
     ends: [usize; 2],

@@ -20,8 +20,8 @@ async fn groups_share_a_port_and_keep_their_states_apart() {
         nodes.push(node.expect("the node starts"));
     }
     // Group N counts to N + 1, at changing nodes.
-    for group in 0..4 {
-        for count in 1..=group + 1 {
+    for (group, goal) in (1..=4).enumerate() {
+        for count in 1..=goal {
             let reply = nodes[count % 3][group].propose("").await;
             assert_eq!(reply, Ok(count.to_string().into_bytes()));
         }
@@ -39,22 +39,25 @@ impl flotilla_raft_host::Transport for Unplugged {
     type Stream = DuplexStream;
 
     async fn connect(&self, _: &str) -> io::Result<DuplexStream> {
-        Err(io::Error::other("no cable"))
+        tokio::task::yield_now().await;
+        panic!("no cable")
     }
 
     async fn accept(&self) -> io::Result<DuplexStream> {
-        Err(io::Error::other("no cable"))
+        std::future::pending().await
     }
 }
 
 #[tokio::test]
-async fn replica_with_a_transport_opens_no_port_and_refuses_a_listening_address() {
+async fn replica_with_a_transport_opens_no_port_and_reports_its_failures() {
     let root = tempfile::tempdir().expect("a directory for the test");
     let [config] = founders(root.path());
     let mut config = config.with_transport(Unplugged);
     let _taken = std::net::TcpListener::bind(&config.address).expect("the port is free");
     let replica = start(&config).await;
     assert_eq!(replica.propose("a").await, Ok(b"1".to_vec()));
+    let refused = replica.add_voter("peer:1").await.expect_err("the transport panics");
+    assert!(refused.to_string().contains("peer:1 is unreachable: panicked: no cable"), "{refused}");
     assert_eq!(replica.stop().await, Ok(()));
 
     config.listen = Some(config.address.clone());

@@ -145,6 +145,18 @@ fn new_voter_that_makes_progress_may_take_minutes_and_shows_its_transfer() {
 }
 
 #[test]
+fn change_waits_for_a_leader_that_takes_minutes_for_its_snapshot() {
+    for is_on_disk in [false, true] {
+        let mut world = found(World::with_disk_machines(5, |_| is_on_disk));
+        fill_past_a_snapshot(&mut world);
+        world.nodes[0].jobs_end_at = world.now + 70 * SECOND;
+        let began = world.now;
+        assert_eq!(make(&mut world, 1, Change::AddVoter(address(3))), Ok(()));
+        assert!(world.now - began > 70 * SECOND);
+    }
+}
+
+#[test]
 fn snapshot_on_a_slow_link_travels_once() {
     let mut world = founded();
     for key in 1..=12 {
