@@ -29,7 +29,7 @@ impl<M: StateMachine> Replica<M> {
     /// commands after that snapshot.
     ///
     /// `machine` must be in its initial state, the same at every member and at every start. The
-    /// runtime needs its IO and time drivers. One more thread runs the machine, and three use the
+    /// runtime needs its IO and time drivers. One more thread runs the machine, and four use the
     /// disk.
     pub async fn start(config: Config, machine: M) -> Result<Self, Failure> {
         config.validate()?;

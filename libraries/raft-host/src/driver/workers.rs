@@ -13,7 +13,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::{Builder, JoinHandle};
 
 use flotilla_disk::{FileDisk, LogFile};
-use flotilla_storage::{DiskError, FrameWrite};
+use flotilla_storage::{Chore, DiskError, FrameWrite};
 use tokio::runtime::Handle;
 
 use super::{Directory, Inbox, Notice};
@@ -21,13 +21,14 @@ use crate::Failure;
 use crate::error::panic_text;
 use crate::host::{Event, FrameOutcome, Job};
 
-/// Four threads, so that no frame waits for a new segment, no new segment for a snapshot, and none
-/// of them for the state machine.
+/// Five threads, so that no frame and no load of entries waits for a new segment, no new segment
+/// for a snapshot, and none of them for the state machine.
 ///
 /// The host bounds the queues: it has one frame, one task, one snapshot, a load for each member and
 /// a window of chunks in flight.
 pub(super) struct Workers<M> {
     frames: Sender<FrameWrite>,
+    loads: Sender<Job<M>>,
     chores: Sender<Job<M>>,
     snapshots: Sender<Job<M>>,
     machine: Sender<Job<M>>,
@@ -46,7 +47,7 @@ impl<M: Send + 'static> Workers<M> {
     pub(super) fn start(
         directory: &Directory,
         inbox: &Inbox<M>,
-    ) -> Result<(Self, [JoinHandle<()>; 4]), Failure> {
+    ) -> Result<(Self, [JoinHandle<()>; 5]), Failure> {
         let mut writer = FrameWriter::default();
         let write = move |frame: FrameWrite, disk: &mut FileDisk| {
             let outcome = writer.write(&frame, disk);
@@ -58,9 +59,10 @@ impl<M: Send + 'static> Workers<M> {
         let (frames, first) = spawn("raft log", directory, inbox, write)?;
         let (chores, second) = spawn("raft chores", directory, inbox, run.clone())?;
         let (snapshots, third) = spawn("raft snapshots", directory, inbox, run.clone())?;
-        let (machine, fourth) = spawn("raft machine", directory, inbox, run)?;
-        let workers = Self { frames, chores, snapshots, machine, is_stopping };
-        Ok((workers, [first, second, third, fourth]))
+        let (machine, fourth) = spawn("raft machine", directory, inbox, run.clone())?;
+        let (loads, fifth) = spawn("raft loads", directory, inbox, run)?;
+        let workers = Self { frames, loads, chores, snapshots, machine, is_stopping };
+        Ok((workers, [first, second, third, fourth, fifth]))
     }
 
     /// Queues a frame, whose result is an [`Event::Written`].
@@ -72,6 +74,7 @@ impl<M: Send + 'static> Workers<M> {
     /// Queues a job, whose result is an [`Event::Done`].
     pub(super) fn run(&self, job: Job<M>) {
         let queue = match job {
+            Job::Chore(Chore::Read(_)) => &self.loads,
             Job::Chore(_) => &self.chores,
             Job::Machine(..) => &self.machine,
             _ => &self.snapshots,
