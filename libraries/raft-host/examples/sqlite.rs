@@ -51,7 +51,8 @@ const SETUP: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
     CREATE TABLE IF NOT EXISTS _raft(record BLOB)";
 /// A change must not call these functions, whose results may differ between nodes.
 const UNSTABLE_FUNCTIONS: &str = "random randomblob changes total_changes last_insert_rowid date \
-    time datetime julianday unixepoch strftime timediff current_date current_time current_timestamp";
+    time datetime julianday unixepoch strftime timediff current_date current_time \
+    current_timestamp";
 
 /// The replicated state. A command is a text of SQL statements.
 pub(crate) struct Database {

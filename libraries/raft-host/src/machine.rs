@@ -42,8 +42,8 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the whole state with a snapshot that some replica has taken.
     ///
     /// Return the reader's errors: the replica then fetches an intact snapshot, and calls this
-    /// method again. It also calls again after [`io::ErrorKind::StorageFull`]. Any other error stops
-    /// the replica.
+    /// method again. It also calls again after [`io::ErrorKind::StorageFull`]. Any other error
+    /// stops the replica.
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()>;
 
     /// Returns a hash of the state, which must be equal for equal states. The default offers none.

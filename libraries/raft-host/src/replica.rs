@@ -239,8 +239,8 @@ impl<M: Send + 'static> Replica<M> {
         receiver.await.unwrap_or(Err(Error::Unknown(Cause::Stopped)))
     }
 
-    /// Runs `query` on the machine's thread, on a state of this freshness. Resumes a panic of `query`
-    /// in the caller.
+    /// Runs `query` on the machine's thread, on a state of this freshness. Resumes a panic of
+    /// `query` in the caller.
     async fn query<R: Send + 'static>(
         &self,
         freshness: Freshness,

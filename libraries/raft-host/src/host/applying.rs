@@ -1,8 +1,8 @@
 //! The host's part in applying entries: starts the state's tasks, and passes on their outcomes.
 //!
-//! `applier.rs` has the queue, and `state.rs` runs the tasks on the machine's thread. The host never
-//! waits for that thread. A leader needs its machine only for its own callers, since every replica
-//! answers its callers from its own state.
+//! `applier.rs` has the queue, and `state.rs` runs the tasks on the machine's thread. The host
+//! never waits for that thread. A leader needs its machine only for its own callers, since every
+//! replica answers its callers from its own state.
 
 use flotilla_raft::{Entry, Input, Payload};
 

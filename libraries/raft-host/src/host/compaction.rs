@@ -5,8 +5,8 @@
 //! full disk.
 //!
 //! A machine on disk syncs its own files instead, and gets a *checkpoint*: a file that names an
-//! index and has no state. A checkpoint normally leaves the last `after_bytes` of the log, so that a
-//! member needs no snapshot after a short absence. Such a machine writes a snapshot only for a
+//! index and has no state. A checkpoint normally leaves the last `after_bytes` of the log, so that
+//! a member needs no snapshot after a short absence. Such a machine writes a snapshot only for a
 //! peer, and soon replaces it with a checkpoint again.
 //!
 //! `snapshots.rs` asks before each task of the machine, and does the work.
@@ -153,7 +153,8 @@ impl Compaction {
         Some(capture)
     }
 
-    /// The checkpoint that is due, at `highest` at most, and the part of `log_bytes` that it covers.
+    /// The checkpoint that is due, at `highest` at most, and the part of `log_bytes` that it
+    /// covers.
     fn due_checkpoint(
         &self,
         highest: Index,

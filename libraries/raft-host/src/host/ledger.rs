@@ -7,7 +7,7 @@
 //! | field | encoding |
 //! |---|---|
 //! | the table of sessions | as in `sessions.rs` |
-//! | protocol, version of the commands | numbers; left out while both are 0, as release 0.5.0 needs |
+//! | protocol, version of the commands | numbers; left out while both are 0, as in 0.5.0 |
 //!
 //! Invariant: the ledger is a function of the applied entries.
 

@@ -527,8 +527,8 @@ impl<M: Send + 'static> Host<M> {
         // A new batch names this index as lying before all its copies. The table of sessions
         // refuses a batch if it may have forgotten a later copy, so a higher index is better.
         let committed = self.heard_commit.max(self.raft.commit_index());
-        // With an exhausted disk, this replica takes no commands into its log or its machine, and so
-        // would not learn the outcome of its batches.
+        // With an exhausted disk, this replica takes no commands into its log or its machine, and
+        // so would not learn the outcome of its batches.
         while !self.journal.is_exhausted()
             && !self.applier.is_full()
             && let Some((attempt, batch)) = self.proposals.next_attempt(committed)

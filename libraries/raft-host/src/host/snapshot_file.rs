@@ -6,7 +6,8 @@
 //! | that many | the [`Ledger`] |
 //! | the rest | the state machine's own bytes |
 //!
-//! A checkpoint (`compaction.rs`) has only the first field, with all bits set. No replica sends one.
+//! A checkpoint (`compaction.rs`) has only the first field, with all bits set. No replica sends
+//! one.
 //!
 //! This code runs in jobs, off the replica's task. The file consists of *chunks*, each with a
 //! checksum; the user's code sees one stream.

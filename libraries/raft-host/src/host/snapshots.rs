@@ -1,8 +1,8 @@
 //! The host's part in taking and restoring snapshots, and in replacing damaged files.
 //!
-//! `compaction.rs` decides when a snapshot is due. A task captures the state (`state.rs`), and a job
-//! writes the file on another thread (`jobs.rs`). The log of [`flotilla_storage`] owns the snapshot
-//! files, and may remove one that is not *held*.
+//! `compaction.rs` decides when a snapshot is due. A task captures the state (`state.rs`), and a
+//! job writes the file on another thread (`jobs.rs`). The log of [`flotilla_storage`] owns the
+//! snapshot files, and may remove one that is not *held*.
 //!
 //! Invariants: the core hears of a snapshot only once its file is durable and known to the log; a
 //! file is held from the core's `Restore` until its task has ended.

@@ -223,7 +223,8 @@ impl<M> State<M> {
             let action = format!("can't restore {}", file.name);
             restored.map_err(|error| Failure::of_machine(&action, &error))
         })?;
-        // The next task reads the records back, which shows that the machine has stored the new one.
+        // The next task reads the records back, which shows that the machine has stored the new
+        // one.
         Ok(())
     }
 
