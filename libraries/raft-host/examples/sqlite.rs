@@ -227,7 +227,12 @@ fn run_untrusted(connection: &mut Connection, sql: &str) -> rusqlite::Result<Val
 fn authorize(context: AuthContext<'_>) -> Authorization {
     use AuthAction as A;
     let is_allowed = match context.action {
-        A::Transaction { .. } | A::Savepoint { .. } | A::Pragma { .. } | A::Attach { .. } => false,
+        A::Transaction { .. }
+        | A::Savepoint { .. }
+        | A::Pragma { .. }
+        | A::Attach { .. }
+        | A::Analyze { .. }
+        | A::CreateVtable { .. } => false,
         A::Insert { .. } if context.database_name == Some("temp") => false,
         A::Read { table_name, .. }
         | A::Insert { table_name }
@@ -238,7 +243,6 @@ fn authorize(context: AuthContext<'_>) -> Authorization {
         | A::CreateTrigger { table_name, .. } => {
             !["_raft", "dbstat"].iter().any(|name| name.eq_ignore_ascii_case(table_name))
         }
-        A::Analyze { .. } | A::CreateVtable { .. } => false,
         _ => true,
     };
     if is_allowed { Authorization::Allow } else { Authorization::Deny }
