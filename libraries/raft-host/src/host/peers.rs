@@ -159,8 +159,8 @@ impl Peers {
         gone.chain(moved.map(|(replica, _)| replica)).copied().collect()
     }
 
-    /// Queues a packet on a link. Drops the packet if the link is closed, or if its peer has an older
-    /// release, which would close the link at such a packet.
+    /// Queues a packet on a link. Drops the packet if the link is closed, or if its peer has an
+    /// older release, which would close the link at such a packet.
     pub(super) fn send(&mut self, id: LinkId, packet: &Packet) {
         if let Some(link) = self.links.get_mut(&id)
             && packet.protocol() <= link.hello.as_ref().map_or(0, |hello| hello.protocol)

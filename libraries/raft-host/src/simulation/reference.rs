@@ -130,20 +130,20 @@ impl<M> Reference<M> {
         let Subject { node, count, past } = subject;
         let cause = match past {
             Past::Created => {
-                "That replica has only applied commands, so look first for a clock, a random number or \
-                 the order of a HashMap"
+                "That replica has only applied commands, so look first for a clock, a random \
+                 number or the order of a HashMap"
             }
             Past::Restored => {
-                "That replica has restored a snapshot, so look first for state that `snapshot` leaves \
-                 out, or that `restore` does not replace"
+                "That replica has restored a snapshot, so look first for state that `snapshot` \
+                 leaves out, or that `restore` does not replace"
             }
             Past::Reopened => {
-                "That replica has restarted, so look first for state that is not stored together with \
-                 the record"
+                "That replica has restarted, so look first for state that is not stored together \
+                 with the record"
             }
             Past::Failed => {
-                "That replica has met a full disk, so look first for changes that `apply` does not undo \
-                 after an error"
+                "That replica has met a full disk, so look first for changes that `apply` does \
+                 not undo after an error"
             }
         };
         self.finding.get_or_insert(format!(
