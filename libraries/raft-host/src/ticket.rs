@@ -7,7 +7,8 @@
 /// whichever replicas. See [`Replica::propose_once`](crate::Replica::propose_once).
 ///
 /// The group remembers the replies of the 65,536 most recently used tickets, and the long ones
-/// among those as far as they fit into 64 MiB. An older ticket gets [`Cause::TicketExpired`](crate::Cause::TicketExpired).
+/// among those as far as they fit into 64 MiB. An older ticket gets
+/// [`Cause::TicketExpired`](crate::Cause::TicketExpired).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
     /// The id of the Raft group, since `since` means nothing in another group's log.
