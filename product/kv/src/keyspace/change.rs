@@ -27,12 +27,13 @@ use super::expiry::Expired;
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::observers::Observers;
-use super::replaced_pieces::ALL_PIECES;
+use super::replaced_pieces::Replaced;
 use super::slot_table::{Lookup, SlotTable};
 use super::slots::TableId;
 use super::snapshot_view::SnapshotView;
 use super::sub_table::{Bucket, Removed};
 use crate::hashing::KeyHasher;
+use crate::values::tree::count_unshared;
 use crate::values::{Collection, Form, Large, StringTree};
 
 /// The parts of a keyspace that a change to one table needs.
@@ -100,7 +101,7 @@ impl Change<'_> {
         }
         if let Some(item) = self.table.set(self.hasher, key, value, expires_at_ms) {
             if item.large().is_some() {
-                self.note_replaced(key.0, key.1, ALL_PIECES);
+                self.note_replaced(key.0, key.1, Replaced::All);
             }
             self.free_queue.push_item(item);
         }
@@ -128,7 +129,7 @@ impl Change<'_> {
     ) -> R {
         self.preserve_tree(hash, key, bucket);
         let hasher = self.hasher;
-        let (garbage, is_empty, is_changed, result) =
+        let change = || {
             self.table.change_tree(hasher, hash, bucket, |large| {
                 let Ok(tree) = large.try_into() else { unreachable!("the kind was checked") };
                 let mut open = T::open(hasher, Form::Tree(tree));
@@ -139,13 +140,19 @@ impl Change<'_> {
                     unreachable!("a tree never becomes a packed string")
                 };
                 (tree.into(), (garbage, is_empty, is_changed, result))
-            });
+            })
+        };
+        let ((garbage, is_empty, is_changed, result), unshared_bytes) = count_unshared(change);
+        if unshared_bytes > 0 {
+            self.note_replaced(hash, key, Replaced::Bytes(unshared_bytes));
+        }
         if is_changed {
             self.write(hash, key);
         }
         // The edit has cut these parts off the tree. The queue takes items, so each part gets an
         // empty key.
         for large in garbage {
+            self.note_replaced(hash, key, Replaced::Bytes(large.sums().bytes as usize));
             self.free_queue.push_item(Item::tree(b"", large, None));
         }
         if is_empty {
@@ -164,7 +171,7 @@ impl Change<'_> {
     ) {
         let bucket = self.table.bucket(hash, key).expect("the key was just found");
         self.preserve_tree(hash, key, bucket);
-        self.note_replaced(hash, key, numbers);
+        self.note_replaced(hash, key, Replaced::Pieces(numbers));
         self.write(hash, key);
         self.table.change_tree(self.hasher, hash, bucket, |mut large| {
             let Large::String(string) = &mut large else { unreachable!("the kind was checked") };
@@ -197,15 +204,15 @@ impl Change<'_> {
         }
     }
 
-    /// Tells the parties that outlast this entry that a long string no longer shares these pieces
-    /// with its saved state. Does nothing for other values.
+    /// Tells the parties that outlast this entry that a large value no longer shares a part with
+    /// its saved state.
     #[inline(never)]
-    fn note_replaced(&mut self, hash: u64, key: &[u8], numbers: Range<usize>) {
+    fn note_replaced(&mut self, hash: u64, key: &[u8], replaced: Replaced) {
         if let Some(snapshot_view) = &mut self.snapshot_view {
-            snapshot_view.note_replaced(self.at, hash, key, numbers.clone());
+            snapshot_view.note_replaced(self.at, hash, key, replaced.clone());
         }
         if let Some(feeds) = self.observers.as_mut().and_then(|it| it.feeds.as_mut()) {
-            feeds.note_replaced((self.at, hash), key, numbers);
+            feeds.note_replaced((self.at, hash), key, &replaced);
         }
     }
 
@@ -331,7 +338,7 @@ impl Change<'_> {
             is_tree
         });
         if was_tree == Some(true) {
-            self.note_replaced(hash, key, ALL_PIECES);
+            self.note_replaced(hash, key, Replaced::All);
         }
     }
 }

@@ -26,12 +26,12 @@ mod outgoing;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::sync::Mutex;
 
 use self::frozen::FrozenKeys;
 use self::outgoing::Outgoing;
 use super::item::ItemView;
+use super::replaced_pieces::Replaced;
 use super::watches::Watched;
 use super::{BEFORE_ANY_EXPIRY_MS, Keyspace, TableId};
 use crate::args::{Args, ArgsBuf};
@@ -210,10 +210,10 @@ impl Feeds {
         }
     }
 
-    /// Tells the copies that a long string, which they have saved, loses these pieces.
-    pub(super) fn note_replaced(&mut self, at: Watched, key: &[u8], numbers: Range<usize>) {
+    /// Tells the copies that a large value, which they have saved, loses a part.
+    pub(super) fn note_replaced(&mut self, at: Watched, key: &[u8], replaced: &Replaced) {
         for copy in self.open.values_mut().filter_map(|feed| feed.copy.as_mut()) {
-            copy.note_replaced(at, key, numbers.clone());
+            copy.note_replaced(at, key, replaced.clone());
         }
     }
 

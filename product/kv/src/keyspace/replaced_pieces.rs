@@ -1,81 +1,103 @@
-//! Counts the memory that the old versions of long strings take.
+//! Counts the memory that the old versions of long strings and large collections take.
 //!
-//! A snapshot, and the copy for a Redis replica, keep a clone of a string in pieces
-//! (`values/string.rs`). The clone shares all pieces at first, and takes memory only for those that
-//! writes replace afterwards. Bits all over a bitmap replace nearly all pieces within a second, so
-//! the node must know these bytes to apply back pressure (P35).
+//! A snapshot, and the copy for a Redis replica, keep a clone of such a value. The clone shares
+//! everything at first, and takes memory only for the pieces and leaves that writes replace
+//! afterwards. Writes all over a value replace nearly all of them within a second, so the node must
+//! know these bytes to apply back pressure (P35).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::values::StringTree;
+use crate::values::Large;
 use crate::values::string::piece_bytes;
 
-/// The numbers of all pieces, for a string that leaves its table.
-pub(super) const ALL_PIECES: Range<usize> = 0..usize::MAX;
+/// The part of its old version that a value has stopped sharing.
+#[derive(Clone, Debug)]
+pub(super) enum Replaced {
+    /// The pieces of a string that have these numbers.
+    Pieces(Range<usize>),
+    /// So many bytes of a collection.
+    Bytes(usize),
+    /// The value has left its table.
+    All,
+}
 
-/// The pieces that only old versions still have. `K` is the owner's name for a key.
+/// The parts that only old versions still have. `K` is the owner's name for a key.
 #[derive(Debug)]
 pub(super) struct ReplacedPieces<K> {
-    by_key: BTreeMap<K, Numbers>,
-    /// The number of pieces in `by_key`.
-    count: usize,
+    by_key: BTreeMap<K, Parts>,
+    /// The memory of the parts in `by_key`.
+    bytes: usize,
 }
 
-/// The replaced pieces of one string.
+/// The replaced parts of one value.
 #[derive(Debug)]
-enum Numbers {
-    Some(BTreeSet<usize>),
-    /// All that the old version has. A range takes constant time, however long the string is.
-    All(Range<usize>),
+enum Parts {
+    Pieces(BTreeSet<usize>),
+    /// All that the old string has. A range takes constant time, however long the string is.
+    AllPieces(Range<usize>),
+    Bytes(usize),
 }
 
-impl Numbers {
-    fn len(&self) -> usize {
+impl Parts {
+    fn bytes(&self) -> usize {
         match self {
-            Self::Some(numbers) => numbers.len(),
-            Self::All(numbers) => numbers.len(),
+            Self::Pieces(numbers) => numbers.len() * piece_bytes(),
+            Self::AllPieces(numbers) => numbers.len() * piece_bytes(),
+            Self::Bytes(bytes) => *bytes,
         }
     }
 }
 
 impl<K: Ord> ReplacedPieces<K> {
     pub(super) fn new() -> Self {
-        Self { by_key: BTreeMap::new(), count: 0 }
+        Self { by_key: BTreeMap::new(), bytes: 0 }
     }
 
-    /// Records that the live string no longer shares these pieces with its `old` version.
-    pub(super) fn add(&mut self, key: K, old: &StringTree, numbers: Range<usize>) {
-        let held = old.held_pieces();
-        let numbers = numbers.start.max(held.start)..numbers.end.min(held.end);
-        let replaced = self.by_key.entry(key).or_insert(Numbers::Some(BTreeSet::new()));
-        self.count -= replaced.len();
-        match replaced {
-            _ if numbers == held => *replaced = Numbers::All(held),
-            Numbers::Some(replaced) => replaced.extend(numbers),
-            Numbers::All(_) => {}
+    /// Records that the live value no longer shares a part with its `old` version.
+    pub(super) fn add(&mut self, key: K, old: &Large, replaced: Replaced) {
+        let parts = self.by_key.entry(key).or_insert(Parts::Pieces(BTreeSet::new()));
+        let bytes_before = parts.bytes();
+        match (old, replaced) {
+            (Large::String(old), Replaced::All) => *parts = Parts::AllPieces(old.held_pieces()),
+            (Large::String(old), Replaced::Pieces(numbers)) => {
+                let held = old.held_pieces();
+                if let Parts::Pieces(replaced) = parts {
+                    replaced.extend(numbers.start.max(held.start)..numbers.end.min(held.end));
+                }
+            }
+            // An edit stores a new document, which shares nearly all pieces with the old one.
+            (Large::Json(_), _) => {}
+            (_, Replaced::All) => *parts = Parts::Bytes(old.sums().bytes as usize),
+            // The key has another type now, so all of the old version counts already.
+            (Large::String(_), Replaced::Bytes(_)) | (_, Replaced::Pieces(_)) => {}
+            // The undo log has clones too, so the sum may exceed the whole.
+            (_, Replaced::Bytes(bytes)) => {
+                *parts = Parts::Bytes((bytes_before + bytes).min(old.sums().bytes as usize));
+            }
         }
-        self.count += replaced.len();
+        self.bytes = self.bytes - bytes_before + parts.bytes();
     }
 
-    /// Records that an old version has dropped its pieces before this number.
+    /// Records that an old string has dropped its pieces before this number.
     pub(super) fn release_before(&mut self, key: &K, number: usize) {
-        let Some(replaced) = self.by_key.get_mut(key) else { return };
-        self.count -= replaced.len();
-        match replaced {
-            Numbers::Some(numbers) => *numbers = numbers.split_off(&number),
-            Numbers::All(numbers) => numbers.start = numbers.start.max(number),
+        let Some(parts) = self.by_key.get_mut(key) else { return };
+        self.bytes -= parts.bytes();
+        match parts {
+            Parts::Pieces(numbers) => *numbers = numbers.split_off(&number),
+            Parts::AllPieces(numbers) => numbers.start = numbers.start.max(number),
+            Parts::Bytes(_) => {}
         }
-        self.count += replaced.len();
+        self.bytes += parts.bytes();
     }
 
     /// Records that an old version is dropped.
     pub(super) fn release(&mut self, key: &K) {
-        self.count -= self.by_key.remove(key).map_or(0, |replaced| replaced.len());
+        self.bytes -= self.by_key.remove(key).map_or(0, |parts| parts.bytes());
     }
 
-    /// The memory of the pieces, bytes.
+    /// The memory of the parts, bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.count * piece_bytes()
+        self.bytes
     }
 }

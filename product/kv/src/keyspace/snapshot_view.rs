@@ -26,7 +26,6 @@
 //! - A kept table gets no new copy-on-write entry, since the kept table no longer changes.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use flotilla_shard::{SLOTS, Slot};
 use smallvec::SmallVec;
@@ -34,7 +33,7 @@ use smallvec::SmallVec;
 use super::Keyspace;
 use super::free_queue::FreeQueue;
 use super::item::{Item, ItemView};
-use super::replaced_pieces::ReplacedPieces;
+use super::replaced_pieces::{Replaced, ReplacedPieces};
 use super::slot_table::{KEYS_PER_TABLE, SlotTable};
 use super::slots::{PAGE_SLOTS, PAGES, Page, Slots, TableId, TableSet};
 use crate::hashing::KeyHasher;
@@ -70,7 +69,7 @@ impl CowEntry {
         }
     }
 
-    /// The memory of the entry, bytes. A tree does not count, since it may share its nodes.
+    /// The memory of the entry, bytes. A tree counts in [`ReplacedPieces`] instead.
     fn bytes(&self) -> usize {
         COW_ENTRY_BYTES
             + match self {
@@ -153,7 +152,7 @@ pub(super) struct SnapshotView {
     cow_entries: CowEntries,
     /// The memory of the copy-on-write entries, bytes.
     cow_bytes: usize,
-    /// The pieces that only the long strings in these entries still have.
+    /// The parts that only the large values in these entries still have.
     replaced: ReplacedPieces<(TableId, u64)>,
     /// The flushed tables that the writer has yet to pass.
     kept: Slots,
@@ -297,19 +296,13 @@ impl SnapshotView {
         }
     }
 
-    /// Records that a preserved long string no longer shares these pieces with the live one.
-    pub(super) fn note_replaced(
-        &mut self,
-        at: TableId,
-        hash: u64,
-        key: &[u8],
-        numbers: Range<usize>,
-    ) {
+    /// Records that a preserved large value no longer shares a part with the live one.
+    pub(super) fn note_replaced(&mut self, at: TableId, hash: u64, key: &[u8], replaced: Replaced) {
         let mut cow_entries = self.cow_entries.get(&(at, hash)).into_iter().flatten();
         if let Some(CowEntry::Item(item)) = cow_entries.find(|cow_entry| cow_entry.key() == key)
-            && let Some(Large::String(old)) = item.large()
+            && let Some(old) = item.large()
         {
-            self.replaced.add((at, hash), old, numbers);
+            self.replaced.add((at, hash), old, replaced);
         }
     }
 

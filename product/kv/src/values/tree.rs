@@ -26,6 +26,7 @@
 mod differences;
 mod journal;
 mod relocation;
+mod unshared;
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -36,6 +37,8 @@ use triomphe::Arc as Shared;
 
 use super::element::{Element, Elements, LONG, Row, long_texts, payloads_len};
 use journal::Role;
+pub(crate) use unshared::count_unshared;
+use unshared::unshare;
 
 /// A leaf is split when its payloads exceed this many bytes. An insertion moves half of them.
 /// Tests use small nodes to get deep trees.
@@ -94,7 +97,9 @@ impl OwnedRow {
                 _ => None,
             });
             self.long.reserve_exact(new.len());
-            self.long.splice(first..first + long_texts(old), texts);
+            let replaced = first..first + long_texts(old);
+            self.long[replaced.clone()].iter().for_each(unshared::leave);
+            self.long.splice(replaced, texts);
         }
         let len = new.iter().map(|element| element.inline_len()).sum();
         let mut unfilled = gap(&mut self.payloads, from..to, len);
@@ -593,7 +598,7 @@ impl<const WIDTH: usize> Inner<WIDTH> {
         }
         let next = self.remove(left + 1);
         self.lens[left] += next.len;
-        let node = Shared::make_mut(&mut self.children[left].node);
+        let node = unshare(&mut self.children[left].node);
         match (node, Shared::unwrap_or_clone(next.child.node)) {
             (Node::Leaf(leaf), Node::Leaf(mut other)) => {
                 leaf.words.append(&mut other.words);
@@ -630,7 +635,7 @@ fn edit<const WIDTH: usize, R>(
     mut place: EntryAddress<'_>,
     change: impl FnOnce(&mut Leaf<WIDTH>, usize, bool) -> (isize, R),
 ) -> Changed<R> {
-    match Shared::make_mut(node) {
+    match unshare(node) {
         Node::Leaf(leaf) => {
             if matches!(place, EntryAddress::Key(..)) {
                 leaf.row.prefetch();
@@ -667,7 +672,7 @@ fn split<const WIDTH: usize>(node: &mut Shared<Node<WIDTH>>, at: usize) -> Upper
         _ if at + 1 >= len => len - 1,
         _ => len / 2,
     };
-    match Shared::make_mut(node) {
+    match unshare(node) {
         Node::Leaf(leaf) => {
             let upper = leaf.split_off(border(leaf.len()));
             // The separator needs a key only if its word alone can't tell the two leaves apart.
@@ -693,7 +698,7 @@ fn split_before<const WIDTH: usize>(
     node: &mut Shared<Node<WIDTH>>,
     position: usize,
 ) -> Shared<Node<WIDTH>> {
-    let upper = match Shared::make_mut(node) {
+    let upper = match unshare(node) {
         Node::Leaf(leaf) => Node::Leaf(leaf.split_off(position)),
         Node::Inner(inner) => {
             let mut number = 0;

@@ -148,6 +148,8 @@ impl Replica {
             && expired
             && !lead.trials.blocks_proposals()
             && !lead.grants.hold_proposals()
+            // The entry would run deferred scripts, which add to the snapshot's old values.
+            && !lead.awaits_snapshot
             && !lead.reads.barriers.hold_writes()
             && lead.shortage == Shortage::None
             && now.time.since(lead.clock_entry_at) >= interval_micros;

@@ -236,6 +236,36 @@ fn snapshot_counts_the_replaced_pieces_and_frees_them_as_it_writes() {
 }
 
 #[test]
+fn snapshot_and_copy_count_the_replaced_parts_of_a_collection() {
+    const ELEMENTS: usize = 1_200;
+    let text = "x".repeat(1_000);
+    let cases = [
+        ("HSET k # a$", "HSET k # b$", "DEL k"),
+        ("RPUSH k $", "LPOP k", "LTRIM k 0 0"),
+        ("SADD k #$", "SREM k #$", "SET k short"),
+    ];
+    for (fill, change, clear) in cases {
+        let machine = &mut machine_at(LEVEL);
+        let repeat = |machine: &mut Machine, line: &str, count: usize| {
+            for number in 0..count {
+                run(machine, &line.replace('#', &number.to_string()).replace('$', &text));
+            }
+            // In thirds of the collection.
+            [machine.copied_bytes(), machine.state.keyspace.feed_bytes()]
+                .map(|bytes| bytes as usize / (ELEMENTS * text.len() / 3 - text.len()))
+        };
+        repeat(machine, fill, ELEMENTS);
+        machine.start_snapshot();
+        let terms = FeedTerms { id: b"a", bytes_max: 1 << 30, now_ms: 1, owned: SlotSet::all() };
+        machine.state.keyspace.open_copy(terms, 1);
+        assert_eq!(repeat(machine, change, 1), [0, 0], "{change}");
+        assert_eq!(repeat(machine, change, ELEMENTS / 3)[0], 1, "{change}");
+        let [of_snapshot, of_copy] = repeat(machine, clear, 1);
+        assert!(of_snapshot >= 2 && of_copy >= 2, "{clear}: {of_snapshot}, {of_copy}");
+    }
+}
+
+#[test]
 fn snapshot_and_copy_count_a_whole_string_that_is_replaced() {
     for line in ["SET k short", "DEL k", "RENAME k {k}2"] {
         let machine = &mut machine_at(LEVEL);

@@ -24,7 +24,6 @@ mod run;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 use flotilla_shard::{SLOTS, slot_of};
@@ -33,7 +32,7 @@ use self::run::{Reading, Run};
 use crate::feed::Cursor;
 use crate::keyspace::free_queue::FreeQueue;
 use crate::keyspace::item::{Item, ItemView};
-use crate::keyspace::replaced_pieces::{ALL_PIECES, ReplacedPieces};
+use crate::keyspace::replaced_pieces::{Replaced, ReplacedPieces};
 use crate::keyspace::slot_table::SlotTable;
 use crate::keyspace::{DATABASES, Entry, Keyspace, TableId, Watched};
 use crate::scope::SlotSet;
@@ -57,7 +56,7 @@ pub(super) struct FrozenKeys {
     saved: BTreeMap<SortKey, Saved>,
     /// The memory of `saved`, without the trees.
     bytes: u64,
-    /// The pieces that only the long strings in `saved` still have, by table and hash.
+    /// The parts that only the large values in `saved` still have, by table and hash.
     replaced: ReplacedPieces<(u64, u64)>,
     /// Nobody reads the keys before this cursor again.
     released: Cursor,
@@ -111,13 +110,11 @@ impl FrozenKeys {
         }
     }
 
-    /// Records that a saved long string no longer shares these pieces with the live one.
-    pub(super) fn note_replaced(&mut self, (at, hash): Watched, key: &[u8], numbers: Range<usize>) {
+    /// Records that a saved large value no longer shares a part with the live one.
+    pub(super) fn note_replaced(&mut self, (at, hash): Watched, key: &[u8], replaced: Replaced) {
         let part = at.number().into();
-        if let Some(Some((Owned::Large(Large::String(old)), _))) =
-            self.saved.get(&(part, hash, key.to_vec()))
-        {
-            self.replaced.add((part, hash), old, numbers);
+        if let Some(Some((Owned::Large(old), _))) = self.saved.get(&(part, hash, key.to_vec())) {
+            self.replaced.add((part, hash), old, replaced);
         }
     }
 
@@ -134,7 +131,7 @@ impl FrozenKeys {
         }
     }
 
-    /// The memory of the saved keys, without the trees of collections.
+    /// The memory of the saved keys.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes + self.replaced.bytes() as u64
     }
@@ -270,7 +267,7 @@ impl Keyspace {
                         let hash = keyspace.hasher.hash(item.key());
                         feeds.before_change((at, hash), item.key(), Some(item));
                         if item.large.is_some() {
-                            feeds.note_replaced((at, hash), item.key(), ALL_PIECES);
+                            feeds.note_replaced((at, hash), item.key(), &Replaced::All);
                         }
                     }
                 }
