@@ -10,6 +10,7 @@
 //! - A peer whose connection closes gets no grace, so a crashed process is still noticed at once.
 //! - Only liveness depends on the period.
 
+use flotilla_kv::limits::WRITE_BYTES_MAX;
 use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
@@ -23,8 +24,8 @@ pub const LONG_VALUE_BYTES: usize = 14 << 20;
 const TINY_LONG_VALUE_BYTES: usize = 64;
 /// A slow machine gets through this many bytes in a microsecond, with all copies and the disk.
 const BYTES_PER_MICRO: usize = 16;
-/// The longest period, and so the longest silence of a hung peer that is excused.
-const LENGTH_MICROS_MAX: u64 = 10_000_000;
+/// The period of the longest write, and so the longest silence of a hung peer that is excused.
+const LENGTH_MICROS_MAX: u64 = (WRITE_BYTES_MAX / BYTES_PER_MICRO) as u64;
 /// A period is renewed only when it falls short by more than one in this many parts. A value that
 /// arrives in pieces would otherwise cause a message to all peers for each piece.
 const RENEWAL_PARTS: u64 = 8;

@@ -70,3 +70,41 @@ fn longest_string_is_replicated_restored_and_imported_at_full_size() {
     copy_replica(&mut nodes, follower);
     copy_both_ways(&mut nodes, LIMIT_MIB, |copy| assert_eq!(state(copy), expected));
 }
+
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn longest_string_is_set_and_returned_in_one_request_at_full_size() {
+    let nodes = cluster(4_096);
+    let mut wire = nodes.wire(leader_and_follower(&nodes).1);
+    let longest = NOISE.repeat(512 * MIB / NOISE.len());
+    assert_eq!(wire.ask(&[b"SET", b"a", &longest]).expect("the node lives").as_error(), None);
+    for command in [&b"GET"[..], b"GETDEL"] {
+        let reply = wire.ask(&[command, b"a"]).expect("the node lives");
+        assert!(reply.as_bytes() == Some(&longest[..]), "{:?}", reply.as_error());
+    }
+}
+
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn scripts_all_over_a_hash_stay_within_the_limit_beside_snapshots_at_full_size() {
+    const SCRIPT: &[u8] = b"math.randomseed(ARGV[1]) \
+        for i = 1, 10000 do redis.call('HSET', KEYS[1], math.random(150000), ARGV[2]) end";
+    const SCRIPTS: usize = 20;
+    let mut nodes = cluster(256);
+    let mut wire = nodes.wire(leader_and_follower(&nodes).0);
+    let fields: Vec<String> = (1..=150_000).map(|number| number.to_string()).collect();
+    for (round, fields) in fields.chunks(500).enumerate() {
+        let pairs = fields.iter().zip(value(round, 500_000).chunks(1_000));
+        let mut words: Vec<&[u8]> = vec![b"HSET", b"hash"];
+        words.extend(pairs.flat_map(|(field, text)| [field.as_bytes(), text]));
+        assert_eq!(wire.ask(&words).expect("the node lives").as_error(), None);
+    }
+    let script = |seed: usize| {
+        request(&[b"EVAL", SCRIPT, b"1", b"hash", seed.to_string().as_bytes(), value(seed, 1_000)])
+    };
+    wire.send(&(0..SCRIPTS).flat_map(script).collect::<Vec<_>>()).expect("the node lives");
+    for _ in 0..SCRIPTS {
+        assert_eq!(wire.reply().expect("the node lives").as_error(), None);
+    }
+    assert_limit_held(&mut nodes, "scripts on a hash beside snapshots");
+}
