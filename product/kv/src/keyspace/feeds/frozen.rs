@@ -37,7 +37,7 @@ use crate::keyspace::slot_table::SlotTable;
 use crate::keyspace::{DATABASES, Entry, Keyspace, TableId, Watched};
 use crate::scope::SlotSet;
 use crate::values::serialize::{Serializer, Server};
-use crate::values::{Hash, Large, Owned, Value};
+use crate::values::{Hash, Owned, Value};
 
 /// The bytes of a saved key besides its name and value.
 const SAVED_BYTES: u64 = 128;
