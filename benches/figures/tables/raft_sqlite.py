@@ -53,16 +53,20 @@ class Cluster:
         if not reply.startswith("OK"):
             raise Failure(f"a change has failed: {reply}")
 
-    def await_query(self, number: int) -> None:
-        query = "QUERY SELECT max(rowid) FROM t"
-        wait_until("a query", lambda: self.ask(number, query).startswith("OK"))
+    def serves(self, number: int) -> bool:
+        return self.ask(number, "QUERY SELECT max(rowid) FROM t").startswith("OK")
 
-    def seconds_to_serve(self, number: int) -> float:
-        """Starts a node, and returns the time until it has answered a linearizable query."""
+    def await_query(self, number: int) -> None:
+        wait_until("a query", lambda: self.serves(number))
+
+    def milliseconds_to_serve(self, number: int) -> tuple[float, float]:
+        """Starts a node, and returns the times until it has answered a status and a query."""
         began = time.monotonic()
         self.nodes[number] = self.spawn(number)
+        wait_until("a status", lambda: self.ask(number, "STATUS"))
+        started = time.monotonic()
         self.await_query(number)
-        return time.monotonic() - began
+        return (started - began) * 1000, (time.monotonic() - began) * 1000
 
     def peak(self, number: int) -> str:
         return whole(peak_mebibytes(self.nodes[number].pid), "MiB")
@@ -93,18 +97,22 @@ def table(session: Session) -> Iterator[str]:
         peak = max(peak_mebibytes(cluster.nodes[number].pid) for number in (0, 1))
         yield row("peak memory while loading", whole(peak, "MiB"))
 
-        cluster.nodes[2] = cluster.spawn(2)
-        cluster.await_query(2)
-        peak = max(peak_mebibytes(cluster.nodes[number].pid) for number in (0, 1))
-        yield row("peak memory after sending a snapshot", whole(peak, "MiB"))
-        yield row("peak memory after receiving it", cluster.peak(2))
-
         # Each start finds a log of another length.
         times = []
         for _ in range(RESTARTS):
             for _ in range(14):
                 cluster.execute(f"INSERT INTO t VALUES {rows}")
             cluster.kill(1)
-            times.append(cluster.seconds_to_serve(1))
-        yield row("from a start after `kill -9` to a read", whole(max(times) * 1000, "ms"))
+            times.append(cluster.milliseconds_to_serve(1))
+        for goal, figures in zip(("the first reply", "a linearizable read"), zip(*times)):
+            yield row(f"from a start after `kill -9` to {goal}", whole(max(figures), "ms"))
         yield row("peak memory of that start", cluster.peak(1))
+
+        cluster.nodes[2] = cluster.spawn(2)
+        # The state is copied four times, which may outlast one wait.
+        received = data / "2/data.received"
+        wait_until("the snapshot", lambda: received.exists() or cluster.serves(2), pause=1)
+        cluster.await_query(2)
+        peak = max(peak_mebibytes(cluster.nodes[number].pid) for number in (0, 1))
+        yield row("peak memory after sending a snapshot", whole(peak, "MiB"))
+        yield row("peak memory after receiving it", cluster.peak(2))
