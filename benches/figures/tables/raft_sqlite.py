@@ -108,6 +108,8 @@ def table(session: Session) -> Iterator[str]:
             yield row(f"from a start after `kill -9` to {goal}", whole(max(figures), "ms"))
         yield row("peak memory of that start", cluster.peak(1))
 
+        if not session.wants("snapshot"):
+            return
         cluster.nodes[2] = cluster.spawn(2)
         # The state is copied four times, which may outlast one wait.
         received = data / "2/data.received"
