@@ -243,7 +243,7 @@ mod tests {
             "spec --long",
             "spec --mutants two words",
             "spec --traces --spoil",
-            "sweeps-worker --jobs 2 --margin 3 --largest -- lanes",
+            "sweeps-worker --jobs 2 --largest -- lanes",
         ] {
             Verb::try_parse_from(["xtask"].into_iter().chain(line.split(' '))).expect(line);
         }

@@ -26,12 +26,9 @@ pub(crate) struct Options {
     /// Run only the parts whose names contain this text, such as commands/hash or costs
     #[arg(default_value = "")]
     filter: String,
-    /// Run the clusters with the most shards, lanes and nodes, and the largest scenes of costs
+    /// Run the clusters with the most shards, lanes and nodes, and more cases of costs
     #[arg(long)]
     largest: bool,
-    /// The factor by which a CPU time may exceed its bound; use 1 on a quiet machine
-    #[arg(long, default_value_t = 5.0)]
-    margin: f64,
     /// The number of threads
     #[arg(long, default_value_t = cores())]
     jobs: NonZeroUsize,
@@ -41,7 +38,6 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let mut worker = Command::new(build(OPTIMIZED)?);
     worker.args(["sweeps-worker", "--jobs", &options.jobs.to_string()]);
-    worker.args(["--margin", &options.margin.to_string()]);
     worker.args(options.largest.then_some("--largest")).args(["--", &options.filter]);
     ensure!(worker.status().context("can't start the worker")?.success(), "the sweeps have failed");
     Ok(())
@@ -51,7 +47,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 pub(crate) fn worker(options: &Options) -> anyhow::Result<()> {
     let mut sweeps = if options.largest { Sweep::largest() } else { Sweep::all(Depth::Full) };
     let costs = if options.largest { Sweep::largest_costs } else { Sweep::costs };
-    sweeps.extend(costs(METER, options.margin));
+    sweeps.extend(costs(METER));
     sweeps.retain(|sweep| sweep.name.contains(&options.filter));
     ensure!(!sweeps.is_empty(), "no part has '{}' in its name", options.filter);
     let next = AtomicUsize::new(0);
@@ -78,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_requests_stay_within_the_memory() {
-        Sweep::quick_memory(METER).run().unwrap_or_else(|findings| panic!("{findings}"));
+    fn generated_requests_stay_within_their_memory_and_time() {
+        Sweep::quick_costs(METER).run().unwrap_or_else(|findings| panic!("{findings}"));
     }
 }

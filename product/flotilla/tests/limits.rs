@@ -3,8 +3,6 @@
 //! The test reads the sources, so that no limit is forgotten. A constant's comment has two
 //! paragraphs: the subject of the limit, then the effect and the reason. The name gives the unit.
 //!
-//! The page ends with the exceptions of the cost sweep.
-//!
 //! The page describes the newest feature level. Older levels are frozen, and `docs/upgrades.md` has
 //! their limits. A third paragraph may describe those levels, and stays off the page.
 

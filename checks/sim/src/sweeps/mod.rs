@@ -12,7 +12,7 @@
 //! | `ranges.rs` | finds the ends of a setting's range by asking its parser |
 //! | `settings.rs` | founds, grows and fails over a cluster with each of those values |
 //! | `sizes.rs` | checks the traffic and the health of large clusters, and grows one to the limit |
-//! | `costs/` | compares the true time and memory of each command with the estimates |
+//! | `costs/` | compares the true time and memory of generated requests with the node's counts |
 //! | `deployment.rs` | starts machines as `serve` and `run` do |
 
 mod commands;

@@ -2,6 +2,10 @@
 
 use super::meter::{Cost, Meter};
 
+/// The memory limit of the node.
+pub(super) const LIMIT_BYTES: i64 = 32 << 20;
+/// The margin that the manual gives to a small limit.
+const MARGIN_BYTES: i64 = 64 << 20;
 /// The promised time of a turn.
 const TURN_NANOS_MAX: u64 = 50_000_000;
 /// A transaction's turn may take this much longer for each byte of its replies. The replies of one
@@ -19,8 +23,6 @@ pub(super) enum Rule {
     Turn,
     /// The counted work explains the time of each turn and job.
     Work,
-    /// A command's time grows with the scene only if it does in Redis.
-    Growth,
     /// The node's count explains its memory, the peak stays in the margin, and memory returns.
     Memory,
     /// A start takes at most twice the load of the data, and a fixed time.
@@ -30,18 +32,10 @@ pub(super) enum Rule {
 /// A broken rule, with the figures.
 pub(super) type Breach = (Rule, String);
 
-/// Judges CPU times. All bounds stretch with the machine's slowness at that moment.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Judge {
-    pub(super) meter: Meter,
-    /// The factor by which a time may exceed its bound.
-    pub(super) margin: f64,
-}
-
-impl Judge {
-    pub(super) fn exceeds(self, nanos: u64, bound: u64) -> bool {
-        let ratio = nanos as f64 / bound as f64 / self.margin;
-        ratio > 1.0 && ratio > self.meter.slowness()
+/// The bounds on CPU times, which stretch with the time of a reference work at that moment.
+impl Meter {
+    fn exceeds(self, nanos: u64, bound: u64) -> bool {
+        nanos > bound && nanos as f64 / bound as f64 > self.slowness()
     }
 
     /// Checks the longest turn, and the counted work.
@@ -79,7 +73,14 @@ impl Judge {
     }
 }
 
-/// The findings in one scene.
+/// Checks that the memory has stayed within the limit and its margin.
+pub(super) fn check_peak(what: &str, cost: &Cost) -> Option<Breach> {
+    let peak = mebibytes(cost.peak_bytes);
+    let text = format!("{what} {peak} at a limit of {}", mebibytes(LIMIT_BYTES));
+    (cost.peak_bytes > LIMIT_BYTES + MARGIN_BYTES).then_some((Rule::Memory, text))
+}
+
+/// The findings of one part.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     cases: usize,
@@ -118,7 +119,7 @@ impl Findings {
     }
 }
 
-pub(super) fn millis(nanos: u64) -> String {
+fn millis(nanos: u64) -> String {
     format!("{:.2} ms", nanos as f64 / 1e6)
 }
 
@@ -146,11 +147,10 @@ mod tests {
     #[test]
     fn long_replies_excuse_a_transactions_turn_but_no_uncounted_work() {
         let meter = Meter { cpu_nanos: || 0, live_bytes: || 0, take_peak_bytes: || 0 };
-        let judge = Judge { meter, margin: 1.0 };
         let nanos = 200_000_000;
         let cost = Cost { longest_turn_nanos: nanos, worst_step_nanos: nanos, ..Cost::default() };
         let rules = |reply_bytes| -> Vec<Rule> {
-            judge.transaction_steps(&cost, reply_bytes).iter().map(|(rule, _)| *rule).collect()
+            meter.transaction_steps(&cost, reply_bytes).iter().map(|(rule, _)| *rule).collect()
         };
         assert_eq!(rules(100 << 20), [Rule::Work]);
         assert_eq!(rules(10 << 20), [Rule::Turn, Rule::Work]);

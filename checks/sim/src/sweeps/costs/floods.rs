@@ -1,14 +1,12 @@
 //! Floods: short requests that ask for several times a node's memory, or leave a log that is slow
 //! to replay.
 
-use super::findings::{Findings, Judge, Rule, mebibytes};
+use super::findings::{Findings, LIMIT_BYTES, check_peak};
+use super::meter::Meter;
 use super::requests::{Manner, line, numbered, series};
 use super::rig::Rig;
 use crate::sweeps::forms::Words;
 
-pub(super) const LIMIT_BYTES: i64 = 32 << 20;
-/// The margin that the manual gives to a small limit.
-pub(super) const MARGIN_BYTES: i64 = 64 << 20;
 /// A history takes this much CPU time, which is several times the bound on its replay.
 const HISTORY_NANOS: u64 = 10_000_000_000;
 
@@ -65,19 +63,15 @@ pub(super) static OF_WORK: [Flood; 3] = [
 
 impl Flood {
     /// Checks that the node's memory stays within its limit and the margin.
-    pub(super) fn check_memory(&self, judge: Judge) -> Result<usize, String> {
+    pub(super) fn check_memory(&self, meter: Meter) -> Result<usize, String> {
         let mut findings = Findings::default();
         for (name, pipeline) in self.pipelines() {
             findings.check(&name, || {
-                let mut rig = Rig::new(judge.meter, LIMIT_BYTES as u64)?;
+                let mut rig = Rig::new(meter, LIMIT_BYTES as u64)?;
                 rig.ask(&(self.setup)())?;
                 let cost = rig.ask(&pipeline)?.cost;
-                let mut breaches = judge.steps(&cost);
-                if cost.peak_bytes > LIMIT_BYTES + MARGIN_BYTES {
-                    let peak = mebibytes(cost.peak_bytes);
-                    let text = format!("{peak} at a limit of {}", mebibytes(LIMIT_BYTES));
-                    breaches.push((Rule::Memory, text));
-                }
+                let mut breaches = meter.steps(&cost);
+                breaches.extend(check_peak("the flood takes", &cost));
                 Ok(breaches)
             })?;
         }
@@ -99,8 +93,8 @@ impl Flood {
     }
 
     /// Checks that a start does not repeat a long history.
-    pub(super) fn check_start(&self, judge: Judge) -> Result<usize, String> {
-        let mut rig = Rig::new(judge.meter, 1 << 30)?;
+    pub(super) fn check_start(&self, meter: Meter) -> Result<usize, String> {
+        let mut rig = Rig::new(meter, 1 << 30)?;
         let load_nanos = rig.ask(&(self.setup)())?.cost.cpu_nanos;
         let mut nanos = 0;
         while nanos < HISTORY_NANOS {
@@ -109,7 +103,7 @@ impl Flood {
             nanos += outcome.cost.cpu_nanos;
         }
         let mut findings = Findings::default();
-        findings.check("the start", || Ok(judge.start(&rig.restart()?, load_nanos)))?;
+        findings.check("the start", || Ok(meter.start(&rig.restart()?, load_nanos)))?;
         findings.into_result()
     }
 }

@@ -1,24 +1,26 @@
 //! Generated requests on a large value, in a node with little memory.
 //!
-//! A case follows from its number. It takes the next command of the table that has keys, so a new
-//! command joins by itself. It draws the command's options and large arguments, the value's shape,
-//! and a way to send many copies. The counting allocator judges the run, without exceptions:
+//! A case follows from its number. It takes the next command of the table that data shards execute,
+//! so a new command joins by itself. It draws the command's options and large arguments, the
+//! value's shape, and a way to send many copies. A command without keys meets many small keys. The
+//! counting allocator and the thread's CPU clock judge the run, without exceptions:
 //!
 //! - The memory stays within the limit and the manual's margin, also at the next start.
+//! - No turn is longer than promised, and the counted work explains each turn and job.
 //! - A transaction or script that gets `OOM` has changed nothing.
-//! - The value can be deleted afterwards.
+//! - The node's count explains the value's memory. A deletion works, and returns that memory.
 //!
 //! The allocator does not see Lua's own heap, which the tests of `kv/machine/metered` limit.
 
 use std::fmt;
 
-use flotilla_kv::command::{Family, Spec};
+use flotilla_kv::command::{Family, Route, Spec};
 
-use super::findings::mebibytes;
-use super::floods::{LIMIT_BYTES, MARGIN_BYTES};
+use super::findings::{Breach, Findings, LIMIT_BYTES, Rule, check_peak, mebibytes};
 use super::meter::Meter;
 use super::requests::{Manner, line, series, shown};
 use super::rig::Rig;
+use crate::clock::SECOND;
 use crate::random::Random;
 use crate::sweeps::forms::{Form, Words, rows};
 
@@ -32,11 +34,16 @@ const BUILT_BYTES: usize = 256 << 10;
 const ELEMENTS_MAX: usize = 50_000;
 /// The fields of a stream's entry.
 const FIELDS_MAX: usize = 16;
+/// The memory that may go unexplained, such as that of interpreters.
+const SLACK_BYTES: i64 = 4 << 20;
+/// The count leaves out the heads of the slots' tables, which the node measures as overhead.
+const SLOT_HEADS_BYTES: i64 = 4 << 20;
 
 /// The families whose commands work on a type of value.
-const TYPES: [Family; 9] = [
+const TYPES: [Family; 10] = [
     Family::String,
     Family::Bitmap,
+    Family::HyperLogLog,
     Family::Hash,
     Family::List,
     Family::Set,
@@ -49,7 +56,8 @@ const TYPES: [Family; 9] = [
 /// One request, and the circumstances in which its copies are sent.
 struct Case {
     shards: usize,
-    /// The large value's key, type and size, and the size of its elements.
+    /// The large value's key, type and size, and the size of its elements. The family `Server`
+    /// stands for many keys.
     key: String,
     family: Family,
     value_bytes: usize,
@@ -67,30 +75,30 @@ pub(super) fn round() -> usize {
 
 /// Runs the cases with these numbers. Returns their count, or all findings.
 pub(super) fn run(numbers: impl Iterator<Item = usize>, meter: Meter) -> Result<usize, String> {
-    let mut count = 0;
-    let mut findings = Vec::new();
+    let mut findings = Findings::default();
     for number in numbers {
         let case = Case::draw(number);
-        count += 1;
-        findings.extend(case.check(meter).err().map(|why| format!("{number}: {case}: {why}")));
+        findings.check(&format!("{number}: {case}"), || case.check(meter))?;
     }
-    if findings.is_empty() {
-        return Ok(count);
-    }
-    Err(format!("{} findings\n    {}", findings.len(), findings.join("\n    ")))
+    findings.into_result()
 }
 
 fn specs() -> impl Iterator<Item = &'static Spec> {
     let meets_value = |spec: &Spec| spec.family == Family::Generic || TYPES.contains(&spec.family);
-    rows().filter(move |spec| spec.has_keys() && meets_value(spec))
+    let meets_all_keys =
+        |spec: &Spec| matches!(spec.route, Route::EveryShard(_) | Route::Scan) && !spec.is_own();
+    rows().filter(move |spec| (spec.has_keys() && meets_value(spec)) || meets_all_keys(spec))
 }
 
 impl Case {
     fn draw(number: usize) -> Self {
         let mut random = Random::new(number as u64);
         let spec = specs().nth(number % round()).expect("the position is within the round");
-        let family =
-            if spec.family == Family::Generic { *random.pick(&TYPES) } else { spec.family };
+        let family = match spec.family {
+            _ if !spec.has_keys() => Family::Server,
+            Family::Generic => *random.pick(&TYPES),
+            family => family,
+        };
         let shards = *random.pick(&[1, 3]);
         // Without a tag, a request's keys spread over the shards.
         let tag = *random.pick(&["", "{tag}"]);
@@ -98,7 +106,7 @@ impl Case {
         let form = random.pick(&Form::draw(spec, FORMS)).clone();
         let request = form.enlarged(&key, &format!("{tag}new#"), &mut random);
         let value_bytes = LIMIT_BYTES as usize / 8 * *random.pick(&[1, 1, 6]);
-        let element_bytes = *random.pick(&[16, 4 << 10, 4 << 10, 1 << 20]);
+        let element_bytes = *random.pick(&[16, 16, 4 << 10, 4 << 10, 1 << 20]);
         let manner = *random.pick(&[
             None,
             Some(Manner::Pipeline),
@@ -108,25 +116,59 @@ impl Case {
         Self { shards, key, family, value_bytes, element_bytes, request, manner }
     }
 
-    fn check(&self, meter: Meter) -> Result<(), String> {
+    fn check(&self, meter: Meter) -> Result<Vec<Breach>, String> {
         let mut rig = Rig::with_shards(meter, LIMIT_BYTES as u64, self.shards)?;
-        if let Some(error) = rig.ask(&self.build())?.error {
+        let blank_bytes = rig.data_bytes();
+        let built = rig.ask(&self.build())?;
+        if let Some(error) = built.error {
             return Err(format!("the build fails: {error}"));
         }
+        let mut breaches = during("the build", meter.steps(&built.cost));
+        let value_bytes = rig.data_bytes() - blank_bytes;
+        let counted_bytes = rig.counted_bytes();
+        if value_bytes > counted_bytes * 3 / 2 + SLOT_HEADS_BYTES + SLACK_BYTES {
+            let text = format!("{} count as {}", mebibytes(value_bytes), mebibytes(counted_bytes));
+            breaches.push((Rule::Memory, text));
+        }
+
+        breaches.extend(self.check_requests(&mut rig, meter)?);
+        let start = rig.restart()?;
+        breaches.extend(during("the start", meter.start(&start, built.cost.cpu_nanos)));
+        breaches.extend(check_peak("the next start takes", &start));
+
+        let deleted = rig.ask(&[line(&format!("DEL {}", self.key)), line("FLUSHALL")])?;
+        if let Some(error) = deleted.error {
+            return Err(format!("the deletion fails: {error}"));
+        }
+        breaches.extend(during("the deletion", meter.steps(&deleted.cost)));
+        breaches.extend(during("the freeing", meter.steps(&rig.wait(5 * SECOND)?)));
+        let left_bytes = rig.data_bytes() - blank_bytes;
+        if left_bytes > value_bytes / 4 + SLACK_BYTES {
+            let text = format!("{} of {} stay", mebibytes(left_bytes), mebibytes(value_bytes));
+            breaches.push((Rule::Memory, text));
+        }
+        Ok(breaches)
+    }
+
+    /// Sends the copies of the request.
+    fn check_requests(&self, rig: &mut Rig, meter: Meter) -> Result<Vec<Breach>, String> {
         let bytes_before = rig.counted_bytes();
         let copies = (0..COPIES).map(|number| self.copy(number));
         let outcome = match self.manner {
             Some(manner) => rig.ask(&manner.wrap(copies.collect()))?,
             None => rig.ask_from_many(copies)?,
         };
-        check_peak("the requests take", outcome.cost.peak_bytes)?;
         let is_atomic = matches!(self.manner, Some(Manner::Transaction | Manner::Script));
         if is_atomic && outcome.ends_out_of_memory && rig.counted_bytes() != bytes_before {
             return Err("the refused request has changed the data".to_owned());
         }
-        check_peak("the next start takes", rig.restart()?.peak_bytes)?;
-        let error = rig.ask(&[line(&format!("DEL {}", self.key))])?.error;
-        error.map_or(Ok(()), |error| Err(format!("the deletion fails: {error}")))
+        let mut breaches = if self.manner == Some(Manner::Transaction) {
+            meter.transaction_steps(&outcome.cost, outcome.reply_bytes + outcome.replaced_bytes)
+        } else {
+            meter.steps(&outcome.cost)
+        };
+        breaches.extend(check_peak("the requests take", &outcome.cost));
+        Ok(breaches)
     }
 
     fn copy(&self, number: usize) -> Words {
@@ -147,6 +189,8 @@ impl Case {
         let most = if self.family == Family::Stream { count.min(FIELDS_MAX) } else { count };
         let per_request = (BUILT_BYTES / self.element_bytes).clamp(1, most);
         let (first, command, item, last): (&[&str], _, _, &[&str]) = match self.family {
+            Family::Server => (&[], "MSET", "%# $", &[]),
+            Family::HyperLogLog => (&[], "PFADD @", "%#$", &[]),
             Family::Hash => (&[], "HSET @", "%f# %#$", &["HSET @ 1 $"]),
             Family::List => (&[], "RPUSH @", "%#$", &[]),
             Family::Set => (&[], "SADD @", "%#$", &[]),
@@ -178,9 +222,7 @@ impl fmt::Display for Case {
     }
 }
 
-fn check_peak(what: &str, peak_bytes: i64) -> Result<(), String> {
-    if peak_bytes <= LIMIT_BYTES + MARGIN_BYTES {
-        return Ok(());
-    }
-    Err(format!("{what} {} at a limit of {}", mebibytes(peak_bytes), mebibytes(LIMIT_BYTES)))
+/// Names the phase of a case in which these rules were broken.
+fn during(phase: &str, breaches: Vec<Breach>) -> Vec<Breach> {
+    breaches.into_iter().map(|(rule, text)| (rule, format!("in {phase}, {text}"))).collect()
 }
