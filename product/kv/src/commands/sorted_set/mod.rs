@@ -73,9 +73,10 @@ fn add(call: &mut WriteCall<'_>, options: u8, out: &mut Vec<u8>) -> Result<(), F
 pub(super) fn put<'a>(
     call: &mut WriteCall<'_>,
     options: u8,
-    entries: impl Iterator<Item = (f64, &'a [u8])>,
+    entries: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
+    reserve_changes(entries.len())?;
     let (added, changed) = call.edit(call.arg(1), |set: &mut SortedSetEdit| {
         let mut added = 0;
         let mut changed = 0;
@@ -92,6 +93,13 @@ pub(super) fn put<'a>(
     })?;
     encode::integer(out, if options & zadd_flags::CH != 0 { added + changed } else { added });
     Ok(())
+}
+
+/// Reserves the work of adding or removing members. The first one is the work of any command.
+fn reserve_changes(members: usize) -> Result<(), Failure> {
+    /// Each member changes two trees, beside the work on its arguments.
+    const CHANGE_ELEMENTS: usize = 4;
+    reserve_work(members.saturating_sub(1) * CHANGE_ELEMENTS)
 }
 
 /// Adds to the score of a member, and replies with the new score.
@@ -178,6 +186,7 @@ fn parse_zadd_flags(args: Args<'_>, given: u8) -> Result<(u8, ArgsIter<'_>), Fai
 /// `ZREM key member [member ...]`
 pub(crate) fn zrem(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let members = call.args.iter().skip(2);
+    reserve_changes(members.len())?;
     let removed = call.edit(call.arg(1), |set: &mut SortedSetEdit| {
         members.filter(|member| set.remove(member).is_some()).count()
     })?;
