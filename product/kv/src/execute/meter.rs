@@ -26,7 +26,7 @@ pub(crate) use self::needs::MemoryNeeds;
 pub use self::needs::MemoryWait;
 use super::{Failure, compound, is_paused, memory};
 use crate::args::Args;
-use crate::command::{Events, Family, Flag, Role, Run, Spec, entry_of};
+use crate::command::{Events, Family, Flag, FurtherKeys, Role, Run, Spec, entry_of};
 use crate::entry::Grant;
 use crate::rare::Limit;
 use crate::scope::Scope;
@@ -371,7 +371,10 @@ fn needs_memory_as(spec: &Spec, args: Args<'_>) -> bool {
     if spec.role == Role::Pack {
         return compound::commands(args).flatten().any(|(_, args)| may_need_memory(args));
     }
-    let has_result = spec.family == Family::Json || matches!(spec.events, Events::Destination(..));
+    // A keyword such as `STORE` may name the destination.
+    let has_destination = matches!(spec.events, Events::Destination(..))
+        || matches!(spec.further_keys, FurtherKeys::After(..));
+    let has_result = has_destination || spec.family == Family::Json;
     let builds = spec.padding.is_some() || (has_result && spec.has(Flag::DenyOom));
     let by_default = || matches!(spec.run, Run::Read(_)) || spec.pops();
     let has_long_reply = || spec.has_long_reply.map_or_else(by_default, |is_long| is_long(args));

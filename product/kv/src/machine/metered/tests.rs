@@ -120,6 +120,20 @@ fn pipelined_commands_run_as_far_as_they_fit() {
 }
 
 #[test]
+fn commands_that_store_a_result_are_metered() {
+    let mut shard = Shard::new(0);
+    shard.fill("GEOADD k 10 10 #", 100, 10_000);
+    for line in [
+        "SORT k ALPHA STORE {k}2",
+        "GEORADIUS k 10 10 1 km STORE {k}2",
+        "GEOSEARCHSTORE {k}2 k FROMLONLAT 10 10 BYRADIUS 1 km",
+        "ZUNIONSTORE {k}2 1 k",
+    ] {
+        shard.refuses(&commands(&[line]));
+    }
+}
+
+#[test]
 fn small_requests_never_wait() {
     let mut shard = Shard::new(0);
     shard.pipeline(&["SETRANGE {k}a 9999 x", "RPUSH l 1 2", "LPOP l 2"]);
