@@ -191,6 +191,12 @@ pub(crate) const SHORT_ELEMENTS_MAX: usize = 50_000;
 /// The script fails and changes nothing. From that level on, the free memory is the limit.
 pub(crate) const GROWTH_BYTES_MAX: u64 = 2 << 30;
 
+/// Size of an element that a full node still pops.
+///
+/// The pop of a longer one needs free memory of four times its size, or gets `OOM`. `LTRIM`,
+/// `ZREMRANGEBYRANK` and `DEL` remove it without that memory.
+pub(crate) const DRAINED_BYTES_MAX: usize = 12 << 20;
+
 /// Messages that one script publishes.
 ///
 /// The script fails and changes nothing.

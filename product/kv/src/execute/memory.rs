@@ -17,6 +17,7 @@ use super::Failure;
 use super::event_loop::{FRESH_BYTES_PER_ELEMENT, check_step, reserve_work};
 use super::work::{check_lowered_limit, full_reply_max, reply_max};
 use crate::level::{Gate, is_gate_open};
+use crate::limits::DRAINED_BYTES_MAX;
 
 /// The error of a request that needs more memory than its limit.
 pub const NEEDS_MEMORY: &str = "OOM the request needs more memory than a node has free, and has \
@@ -27,10 +28,6 @@ pub const READ_REPLY_COPIES: usize = 3;
 
 /// A reply up to this length needs no reservation.
 const SHORT_REPLY_BYTES_MAX: usize = 1 << 10;
-
-/// A full node still pops an element of this length. The copies of that reply take as much of the
-/// margin as a read may.
-const DRAINED_BYTES_MAX: usize = 12 << 20;
 
 /// The first capacity of a vector that grows by [`push`].
 const CAPACITY_MIN: usize = 16;
