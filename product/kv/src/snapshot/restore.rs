@@ -18,6 +18,7 @@ use flotilla_shard::{ClusterMap, Slot};
 use super::PART_MAX;
 use super::pieces::{Decoder, Piece, SnapshotKey};
 use crate::args::Malformed;
+use crate::execute::{WORK_PER_BYTE, charge};
 use crate::keyspace::{Backlog, Keyspace, TableId, Watches};
 use crate::machine::Machine;
 use crate::scripts::ScriptCache;
@@ -45,6 +46,7 @@ pub struct DetachedPart {
 impl DetachedPart {
     /// Builds the tables.
     pub fn build(&mut self) {
+        charge(self.bytes.len() as u64 * WORK_PER_BYTE);
         self.outcome = KeyLoader::new(self.keys.hash_seed()).load(&self.bytes, &mut self.keys);
     }
 }
@@ -65,6 +67,7 @@ impl Restorer {
     /// The bytes are not valid pieces, or the pieces are out of order. The restorer must then be
     /// discarded.
     pub fn chunk(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
+        charge(bytes.len() as u64 * WORK_PER_BYTE);
         self.decoder.chunk(bytes, &mut |piece| match piece {
             Piece::Key(SnapshotKey { slot, key, expires_at_ms, .. }, value, database) => {
                 let keyspace = &mut self.builder.machine.state.keyspace;

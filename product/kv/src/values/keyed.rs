@@ -75,6 +75,11 @@ impl<'a, const WIDTH: usize> Keyed<'a, WIDTH> {
         Self { hasher, shape: Shape::Tree(keyed) }
     }
 
+    /// The bytes of a tree's entries; 0 for a packed string, which is short.
+    pub(crate) fn tree_bytes(self) -> usize {
+        if let Shape::Tree(keyed) = self.shape { keyed.sums.bytes as usize } else { 0 }
+    }
+
     /// Number of entries.
     pub(crate) fn len(self) -> usize {
         self.rows().len()

@@ -16,7 +16,7 @@ use flotilla_shard::ShardId;
 
 use super::barriers::{Answers, BarrierRead, LogState};
 use super::reads::OVERDUE_MICROS;
-use super::reads::{ATTEMPT_BYTES, Serving};
+use super::reads::Serving;
 use super::{LeaderRead, LeaderState};
 use crate::cut::{AGAIN_REPLY, BarrierId, OpenTransactions, Request, is_snapshot};
 use crate::replica::Replica;
@@ -107,7 +107,7 @@ impl LeaderState {
             {
                 self.snapshot_reads.push((barrier.id, waiting.read));
             } else if !try_answer(&waiting.read, barrier.id, serving) {
-                serving.charge(ATTEMPT_BYTES);
+                serving.charge(serving.attempt_bytes());
                 barrier.heavy_reads.push_back(waiting);
             }
             if serving.is_over() {

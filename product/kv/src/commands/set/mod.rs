@@ -16,8 +16,8 @@ use crate::args::Args;
 use crate::execute::number::{at_least, not_lowest};
 use crate::execute::pages::MemberPage;
 use crate::execute::{
-    Failure, Lookup, ReadCall, WriteCall, check_work, memory, record_work, replicated_work_max,
-    reserve, reserve_popped, reserve_work, work_max, write_all, write_one,
+    BYTES_PER_ELEMENT, Failure, Lookup, ReadCall, WriteCall, check_work, memory, record_work,
+    replicated_work_max, reserve, reserve_popped, reserve_work, work_max, write_all, write_one,
 };
 use crate::values::set_algebra::{self, Member};
 use crate::values::{Set, SetEdit, removal_work};
@@ -318,6 +318,8 @@ impl<'a> Sets<'a> {
     fn sift(&self, visitor: impl FnMut(Member<'a>) -> bool) -> Result<(), Failure> {
         let Some((&base, others)) = self.sets.split_first() else { return Ok(()) };
         let is_in_others = self.operation == Operation::Intersection;
+        // Long members are compared with those of each other set.
+        reserve_work(base.tree_bytes() / BYTES_PER_ELEMENT * others.len())?;
         record_work(base.len() * others.len().max(1));
         set_algebra::sift(base, others.iter().copied(), is_in_others, work_max(), visitor)
             .map_err(|_| Failure::TooMuchWork)
@@ -327,6 +329,8 @@ impl<'a> Sets<'a> {
     fn members(&self) -> Result<Vec<Member<'a>>, Failure> {
         if self.operation == Operation::Union {
             let len: usize = self.sets.iter().map(|set| set.len()).sum();
+            let bytes: usize = self.sets.iter().map(|set| set.tree_bytes()).sum();
+            reserve_work(bytes / BYTES_PER_ELEMENT)?;
             record_work(len);
             // The sort needs a copy of the list.
             reserve(2 * len.min(work_max()) * size_of::<Member<'_>>())?;
