@@ -246,7 +246,9 @@ impl ShardState {
             self.keyspace.free((changes.bytes() / BYTES_PER_FREEING_STEP) as usize);
         }
         if !request.is_exceeded {
-            meter.held_bytes += request.reply_bytes;
+            // A running snapshot keeps the old versions.
+            let old_bytes = request.changes.map_or(0, |it| it.bytes() - it.growth_bytes());
+            meter.held_bytes += request.reply_bytes + old_bytes;
             return Verdict::Fits;
         }
         if meter.is_last_try() { Verdict::Refused } else { Verdict::Waits }

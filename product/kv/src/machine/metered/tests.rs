@@ -283,6 +283,14 @@ fn deleted_values_count_until_the_script_ends() {
 }
 
 #[test]
+fn old_versions_count_against_the_later_requests_of_their_entry() {
+    let mut shard = Shard::new(100 * MIB);
+    shard.fill("HSET h # value", 20_000, 100);
+    shard.send(&[script("for i = 1, 1000 do redis.call('HSET', 'h', i, 'v') end")], false);
+    assert!(shard.machine.state.context.meter.held_bytes > MIB);
+}
+
+#[test]
 fn script_frees_the_old_version_of_its_hash() {
     let mut shard = Shard::new(100 * MIB);
     shard.fill("HSET h # value", 5_000, 100);
