@@ -21,7 +21,7 @@ use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_raft::{Entry, EntryKind, Index};
 use flotilla_shard::{META, ShardId};
 
-use super::offload::PausedEntry;
+use super::offload::{Audience, PausedEntry};
 use super::{Replica, State};
 use crate::leader::trial::Trials;
 use crate::replies::{NO_WRITE, Replies, ShardAnswer};
@@ -121,7 +121,9 @@ impl Replica {
             let is_watched = self.watch.covers(&entry);
             // Jobs apply one suspect at a time. The meta shard's table never leaves the event loop.
             if is_watched && self.shard != META && self.watch.is_suspect(&entry) {
-                self.pause(PausedEntry { entry, answers: Answers::default(), begun: None });
+                let answers = Answers::default();
+                let audience = audience_of(facts, io, leads);
+                self.pause(PausedEntry { entry, answers, begun: None, audience });
                 break;
             }
             let answers = &mut self.answers;
@@ -135,7 +137,8 @@ impl Replica {
             *budget = budget.saturating_sub(applied.cost_bytes);
             if applied.is_paused {
                 let answers = std::mem::take(answers);
-                self.pause(PausedEntry { entry, answers, begun: Some(applied) });
+                let audience = audience_of(facts, io, leads);
+                self.pause(PausedEntry { entry, answers, begun: Some(applied), audience });
                 break;
             }
             self.record_applied(&entry, applied)?;
@@ -302,6 +305,17 @@ pub fn payload_of(entry: &Entry) -> &[u8] {
 fn gets_replies(facts: &Facts, io: &Io, leads: bool, origin: Origin) -> bool {
     (leads || (origin.node == facts.me.0 && !io.notifications.has_tracking_clients))
         && (origin == facts.origin || io.peers.is_present(origin))
+}
+
+/// The origins that [`gets_replies`] may accept, for a job.
+fn audience_of(facts: &Facts, io: &Io, leads: bool) -> Audience {
+    if leads {
+        Audience::Everybody
+    } else if gets_replies(facts, io, leads, facts.origin) {
+        Audience::Only(facts.origin)
+    } else {
+        Audience::Nobody
+    }
 }
 
 /// Queues the replies of an entry for the origins that `is_answered` accepts.

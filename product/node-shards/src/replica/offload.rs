@@ -9,6 +9,7 @@
 //!
 //! `root/jobs.rs` hands out the jobs, and delivers their results.
 
+use flotilla_kv::entry::Origin;
 use flotilla_kv::indexes::BuildProgress;
 use flotilla_kv::machine::{Answers, TrialVerdict};
 use flotilla_kv::{AwaitedKey, Machine, SlotSet};
@@ -62,6 +63,26 @@ pub(super) struct PausedEntry {
     /// The answers and the figures of the part that the event loop has applied, if any.
     pub(super) answers: Answers,
     pub(super) begun: Option<Applied>,
+    pub(super) audience: Audience,
+}
+
+/// The origins whose replies a job keeps: those that the event loop has kept before the pause. So a
+/// replica has all of an entry's replies to an origin, or none.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Audience {
+    Everybody,
+    Only(Origin),
+    Nobody,
+}
+
+impl Audience {
+    fn has(self, origin: Origin) -> bool {
+        match self {
+            Self::Everybody => true,
+            Self::Only(own) => origin == own,
+            Self::Nobody => false,
+        }
+    }
 }
 
 /// The result of a job, once its replica has the table back.
@@ -133,9 +154,10 @@ impl TableJob {
     /// Applies the entry, executes the reads, updates the indexes, or tries the script.
     pub fn run(&mut self) {
         match &mut self.task {
-            Task::Apply { paused: PausedEntry { entry, answers, begun }, watch, applied } => {
-                // The job can't know who will need replies when it ends, so it keeps all.
-                let rest = watch.apply_in_job(&mut self.machine, entry, answers);
+            Task::Apply { paused, watch, applied } => {
+                let PausedEntry { entry, answers, begun, audience } = paused;
+                let is_answered = |origin| audience.has(origin);
+                let rest = watch.apply_in_job(&mut self.machine, entry, is_answered, answers);
                 *applied = Some(rest.after(begun.take()));
                 // Entries go before the indexes, so a series of heavy entries would starve them.
                 // Hence this job updates the indexes too.

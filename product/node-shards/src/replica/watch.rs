@@ -110,15 +110,16 @@ impl Watch {
         (applied, refused)
     }
 
-    /// Applies an entry on a job's thread, and keeps the replies to all origins.
+    /// Applies an entry or its rest on a job's thread.
     pub(super) fn apply_in_job(
         &self,
         machine: &mut Machine,
         entry: &Entry,
+        is_answered: impl Fn(Origin) -> bool,
         answers: &mut Answers,
     ) -> Applied {
         let _turn = self.is_suspect(entry).then(|| self.notes.take_suspects_turn());
-        let (applied, _) = self.try_apply(machine, entry, usize::MAX, |_| true, answers);
+        let (applied, _) = self.try_apply(machine, entry, usize::MAX, is_answered, answers);
         self.store_note();
         applied
     }
