@@ -96,6 +96,9 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 /// So many arguments of a command are covered by the reservation of its batch or its script.
 const FEW_ARGUMENTS: usize = 8;
 
+/// Writing this many bytes of a reply with short elements takes as long as examining one element.
+const DROPPED_BYTES_PER_ELEMENT: usize = 16;
+
 /// A function that answers without changing anything.
 pub(crate) type ReadFn = fn(&ReadCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 
@@ -420,6 +423,8 @@ impl ShardView<'_> {
         set_level(self.context.level);
         let done = self.admit_and_read(scope, args, out);
         if done.as_ref().is_err_and(Failure::is_of_work) {
+            // The host counts no bytes of a dropped reply.
+            spend((out.len() - start) / DROPPED_BYTES_PER_ELEMENT);
             out.truncate(start);
             return false;
         }

@@ -13,6 +13,7 @@
 use super::batch::scope_of;
 use super::{Expiring, Machine};
 use crate::args::Args;
+use crate::command::{Role, entry_of};
 use crate::entry::WHOLE_SHARD;
 use crate::execute::event_loop::{limit_read, spend};
 use crate::indexes::Query;
@@ -20,6 +21,9 @@ use crate::scope::Scope;
 
 /// A search on the event loop counts as this much work.
 const SEARCH_ELEMENTS: usize = 16 << 10;
+
+/// A `KEYS` on the event loop counts as all the work of a turn, so that the turn ends after it.
+const LISTING_ELEMENTS: usize = 1 << 20;
 
 /// The outcome of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +96,14 @@ impl Machine {
             return Some(ReadOutcome::NotOwner);
         };
         let read = || self.state.view().try_read(&scope, args, out);
-        limit_read(elements, read).then_some(ReadOutcome::Done)
+        let is_done = limit_read(elements, read);
+        if is_done
+            && slot == WHOLE_SHARD
+            && entry_of(args).is_some_and(|it| it.role == Role::ListKeys)
+        {
+            spend(LISTING_ELEMENTS);
+        }
+        is_done.then_some(ReadOutcome::Done)
     }
 
     /// The slot and the clocks of a read; `None` if the read was routed by an old map.

@@ -16,7 +16,7 @@ use flotilla_shard::ShardId;
 
 use super::barriers::{Answers, BarrierRead, LogState};
 use super::reads::OVERDUE_MICROS;
-use super::reads::Serving;
+use super::reads::{ATTEMPT_BYTES, Serving};
 use super::{LeaderRead, LeaderState};
 use crate::cut::{AGAIN_REPLY, BarrierId, OpenTransactions, Request, is_snapshot};
 use crate::replica::Replica;
@@ -107,7 +107,7 @@ impl LeaderState {
             {
                 self.snapshot_reads.push((barrier.id, waiting.read));
             } else if !try_answer(&waiting.read, barrier.id, serving) {
-                serving.charge(serving.attempt_bytes());
+                serving.charge(ATTEMPT_BYTES);
                 barrier.heavy_reads.push_back(waiting);
             }
             if serving.is_over() {
@@ -170,10 +170,11 @@ fn try_answer(read: &LeaderRead, barrier: BarrierId, serving: &mut Serving<'_>) 
     let place = (read.slot, read.generation);
     let mut work = 0;
     let read_now = || machine.try_read(read.args.as_args(), place, now_ms, elements_max, out);
-    let Some(outcome) = count_work(&mut work, read_now) else { return false };
+    let outcome = count_work(&mut work, read_now);
+    serving.charge(work);
+    let Some(outcome) = outcome else { return false };
     show_reply(shard, read, machine, &serving.replies.bytes[start..]);
     finish_answer(shard, read, barrier, (outcome, start), serving.replies);
-    serving.charge(work);
     true
 }
 

@@ -39,10 +39,8 @@ use crate::replies::{NO_WRITE, Replies, ShardAnswer, count_work};
 pub const SERVED_BYTES: usize = 4 << 20;
 /// The simulator's substitute, which a few short replies reach.
 const TINY_SERVED_BYTES: usize = 16;
-/// The cost of an attempt at a read that turns out to be heavy, in reply bytes: at least this much,
-/// and the longest reply that the limit on elements allows.
-const ATTEMPT_BYTES: usize = 128 << 10;
-const ATTEMPT_BYTES_PER_ELEMENT: usize = 100;
+/// The cost of an attempt at a read that turns out to be heavy, in reply bytes.
+pub(super) const ATTEMPT_BYTES: usize = 128 << 10;
 
 /// A write whose entry is uncommitted for this long may have been given up a second ago, since its
 /// link may have taken the rest (P7).
@@ -333,7 +331,10 @@ impl LeaderState {
         let args = read.args.as_args();
         let mut work = 0;
         let read_now = || machine.try_read(args, place, now_ms, elements_max, &mut replies.bytes);
-        let Some(outcome) = count_work(&mut work, read_now) else { return false };
+        let Some(outcome) = count_work(&mut work, read_now) else {
+            serving.charge(work);
+            return false;
+        };
         if let Some(probe) = probe::installed() {
             probe(shard, Step::Replied(read.reply(machine, now_ms, &replies.bytes[start..])));
         }
@@ -449,18 +450,10 @@ impl Serving<'_> {
         self.replies.work += work;
     }
 
-    /// The cost of an attempt at a heavy read.
-    pub(super) fn attempt_bytes(&self) -> usize {
-        self.elements_max
-            .saturating_mul(ATTEMPT_BYTES_PER_ELEMENT)
-            .clamp(ATTEMPT_BYTES, SERVED_BYTES)
-    }
-
     /// Drops the replies of a run, and charges for them. A read that `was_tried` has also worked up
     /// to its limit of elements.
     fn take_back(&mut self, run: RunStart, was_tried: bool) {
-        let attempt_bytes = usize::from(was_tried) * self.attempt_bytes();
-        self.charge(attempt_bytes + self.replies.bytes.len() - run.bytes);
+        self.charge(usize::from(was_tried) * ATTEMPT_BYTES + self.replies.bytes.len() - run.bytes);
         self.replies.items.truncate(run.items);
         self.replies.bytes.truncate(run.bytes);
     }
