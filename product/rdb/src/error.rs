@@ -44,8 +44,22 @@ pub enum Problem {
     #[error("the file is damaged (its checksum is wrong); copy or save it again")]
     Checksum,
     /// A type or opcode is unknown, so the length of its record is unknown too.
-    #[error("{}", unknown_type(*.0))]
+    #[error("the file is damaged (type {0} is unknown); copy or save it again")]
     Type(u8),
+    /// The same in a file of a version that this crate does not know.
+    #[error(
+        "type {code} is from a newer server (RDB version {version}), and can't be skipped: delete \
+         such keys from the source, or use a newer Flotilla"
+    )]
+    Newer {
+        /// The type or opcode.
+        code: u8,
+        /// The version in the file's header.
+        version: u16,
+    },
+    /// The snapshot is mixed with commands.
+    #[error("the file is a replica's copy of a forkless sync; run SAVE, and use that file")]
+    InlineCommands,
     /// A key, a command or a whole payload exceeds its limit.
     #[error("a key or command is too long")]
     TooLong,
@@ -55,18 +69,6 @@ pub enum Problem {
     /// The source of the bytes failed.
     #[error("{0}")]
     Io(#[from] io::Error),
-}
-
-/// Describes a type or opcode without a reader. Hash templates have the types 29 to 32 and the
-/// opcode 242 (redis#15364).
-fn unknown_type(code: u8) -> String {
-    if matches!(code, 29..=32 | 242) {
-        return format!(
-            "type {code} belongs to the hash templates of Redis 8.10, which are not supported: \
-             copy such hashes with HGETALL and HSET, and delete them from the source"
-        );
-    }
-    format!("type {code} is unknown: the file is damaged, or is from a newer or another server")
 }
 
 /// Quotes a key for a message, and truncates a long key.

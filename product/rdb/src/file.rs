@@ -17,6 +17,7 @@
 use std::io::{self, Read, Write};
 
 use crate::input::Input;
+use crate::newer::{self, Templates};
 use crate::value::{Parser, kind_of};
 use crate::{
     CHECKSUM, Dialect, Error, Kind, ModuleContents, Omission, Piece, Problem, append_footer,
@@ -25,6 +26,10 @@ use crate::{
 
 /// The name of the property with Flotilla's search indexes. Other servers ignore such a property.
 pub const INDEXES_PROPERTY: &str = "flotilla-indexes";
+
+/// The newest format versions whose types are all known: those of Redis 8.12 and of Valkey 9.2.
+const KNOWN_VERSION: u16 = 17;
+const KNOWN_VALKEY_VERSION: u16 = 81;
 
 /// Whether a file with these first bytes begins with a snapshot.
 pub fn is_snapshot(start: &[u8]) -> bool {
@@ -39,8 +44,9 @@ pub struct Reader<'a> {
     /// The last key, and the type of its value while that is unread.
     key: Vec<u8>,
     unread: Option<u8>,
-    /// Whether a module has attached metadata to the last key.
-    has_metadata: bool,
+    /// The attribute of the last key that its value lacks.
+    attribute: Option<Omission>,
+    templates: Templates,
     module_contents: ModuleContents,
 }
 
@@ -86,7 +92,8 @@ impl<'a> Reader<'a> {
             database: 0,
             key: vec![],
             unread: None,
-            has_metadata: false,
+            attribute: None,
+            templates: Templates::default(),
             module_contents: ModuleContents::default(),
         })
     }
@@ -108,9 +115,13 @@ impl<'a> Reader<'a> {
     /// Passes the value of the last key to `sink`, and returns the part that was skipped, if any.
     pub fn value(&mut self, sink: &mut dyn FnMut(Piece<'_>)) -> Result<Option<Omission>, Error> {
         let Some(code) = self.unread else { return Ok(None) };
-        let omission = self.parser.value(code, sink).map_err(|problem| self.error(problem))?;
+        let read = match newer::kind_of(code, self.parser.dialect) {
+            Some(_) => self.templates.value(&mut self.parser, code, sink),
+            None => self.parser.value(code, sink),
+        };
+        let omission = read.map_err(|problem| self.error(problem))?;
         self.unread = None;
-        Ok(omission.or(self.has_metadata.then_some(Omission::Metadata)))
+        Ok(omission.or(self.attribute.take()))
     }
 
     /// Reads the value as [`Reader::value`] does, and returns it as a payload for `RESTORE`.
@@ -150,7 +161,7 @@ impl<'a> Reader<'a> {
     /// key. Sizes, other properties and access statistics are skipped.
     fn record(&mut self) -> Result<Option<Record>, Problem> {
         let mut expires_at_ms = None;
-        self.has_metadata = false;
+        self.attribute = None;
         loop {
             let dialect = self.parser.dialect;
             let input = &mut self.parser.input;
@@ -185,7 +196,14 @@ impl<'a> Reader<'a> {
                 }
                 opcode::KEY_METADATA => {
                     self.parser.skip_metadata()?;
-                    self.has_metadata = true;
+                    self.attribute = Some(Omission::Metadata);
+                }
+                opcode::TEMPLATE if dialect == Dialect::Valkey => {
+                    return Err(Problem::InlineCommands);
+                }
+                opcode::TEMPLATE => self.templates.add(&mut self.parser)?,
+                opcode::BLESSING if dialect == Dialect::Redis => {
+                    self.attribute.get_or_insert(Omission::Blessing);
                 }
                 code @ opcode::FIRST.. => return Err(Problem::Type(code)),
                 code => return self.key(code, expires_at_ms).map(|key| Some(Record::Key(key))),
@@ -197,7 +215,8 @@ impl<'a> Reader<'a> {
         let name = self.whole_text()?;
         self.key.clone_from(&name);
         self.unread = Some(code);
-        let kind = kind_of(code, self.parser.dialect)?;
+        let dialect = self.parser.dialect;
+        let kind = newer::kind_of(code, dialect).map_or_else(|| kind_of(code, dialect), Ok)?;
         // A negative time has passed, as 0 has.
         let expires_at_ms = expires_at_ms.map(|at_ms| at_ms.max(0) as u64);
         Ok(Key { database: self.database, name, kind, expires_at_ms })
@@ -224,6 +243,13 @@ impl<'a> Reader<'a> {
     }
 
     fn error(&self, problem: Problem) -> Error {
+        let version = self.version;
+        let is_valkey = self.parser.dialect == Dialect::Valkey;
+        let known = if is_valkey { KNOWN_VALKEY_VERSION } else { KNOWN_VERSION };
+        let problem = match problem {
+            Problem::Type(code) if version > known => Problem::Newer { code, version },
+            other => other,
+        };
         Error { offset: self.offset(), key: self.unread.map(|_| self.key.clone()), problem }
     }
 }

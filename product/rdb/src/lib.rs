@@ -30,6 +30,7 @@
 //! | 22 | hash with expiring fields | Valkey 9 |
 //! | 24, 25 | hash with expiring fields | Redis 7.4 |
 //! | 28 | array, which the reader skips | Redis 8.8 |
+//! | 29 to 36; in Valkey 23, 24 | those of `newer.rs`, only in files | Redis 8.10, Valkey 9.2 |
 
 pub mod aof;
 pub mod write;
@@ -40,6 +41,7 @@ mod file;
 mod input;
 mod json;
 mod module_data;
+mod newer;
 mod payload;
 mod piece;
 mod stream;
@@ -76,6 +78,10 @@ impl Dialect {
 mod opcode {
     /// The bytes below this one are types.
     pub(crate) const FIRST: u8 = 240;
+    /// In Redis, the next key must not be evicted.
+    pub(crate) const BLESSING: u8 = 241;
+    /// In Redis, the field names of hashes. In Valkey, a command.
+    pub(crate) const TEMPLATE: u8 = 242;
     /// In Redis, the metadata that modules attach to a key. In Valkey, a slot import.
     pub(crate) const KEY_METADATA: u8 = 243;
     pub(crate) const SLOT_SIZES: u8 = 244;

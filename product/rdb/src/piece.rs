@@ -160,15 +160,19 @@ pub enum Omission {
     Module(String),
     /// The whole value, which is an array.
     Array,
+    /// The whole value, which has this type of a newer server.
+    Type(&'static str),
     /// The rest of the value, from a string above [`TEXT_BYTES_MAX`](crate::TEXT_BYTES_MAX) on.
     LongText,
     /// The metadata that a module has attached to the key.
     Metadata,
+    /// The protection from eviction that `BLESS` has given the key.
+    Blessing,
 }
 
 impl Omission {
     /// Whether the pieces still hold all contents of the value.
     pub fn keeps_contents(&self) -> bool {
-        matches!(self, Self::Metadata)
+        matches!(self, Self::Metadata | Self::Blessing)
     }
 }

@@ -274,7 +274,7 @@ pub(crate) fn module_name(id: u64) -> String {
     (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect()
 }
 
-fn number<T: FromStr>(text: &[u8]) -> Result<T, Problem> {
+pub(crate) fn number<T: FromStr>(text: &[u8]) -> Result<T, Problem> {
     str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Problem::Damaged("number"))
 }
 

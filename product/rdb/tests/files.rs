@@ -47,6 +47,40 @@ fn files_of_five_servers_have_the_same_pieces() {
 }
 
 #[test]
+fn types_of_newer_servers_are_read_or_skipped() {
+    let time = &[0; 8][..];
+    let template = b"\xf2\x07\x02\x01a\x01b";
+    let packed_hash = b"\x1e\x01h\x0e\x0e\0\0\0\x03\0\x07\x01\x01\x01\x81x\x02\xff";
+    let listed_hash = b"\x20\x01i\x07\x01y\x01z";
+    let dumped_hash = b"\x1f\x01j\x01\x01\x01c\x01w";
+    let of_redis = [
+        &b"REDIS0017"[..],
+        template,
+        packed_hash,
+        listed_hash,
+        dumped_hash,
+        b"\x21\x01b\x09\x03...\x24\x01g\x05\x22\x01s",
+        time,
+        b"\x03...\x23\x01t",
+        time,
+        b"\x01\x00\x01m\xf1\x00\x01k\x04last\xff",
+        time,
+    ];
+    let of_redis = of_redis.concat();
+    let fields = [[b"a", b"1"], [b"b", b"x"], [b"b", b"z"], [b"c", b"w"]];
+    assert_has(&of_redis, &fields.map(|[name, value]| Piece::Field([name, value], None)));
+    let path_hash = b"VALKEY081\x17\x01p\x01\x02/a\x01\x01f\x01v\x18\x01s\x01\x01m";
+    let of_valkey = [path_hash, time, b"\x00\x01k\x04last\xff", time].concat();
+    for (bytes, omission) in
+        [(of_redis, Omission::Blessing), (of_valkey, Omission::Type("path hash"))]
+    {
+        assert_has(&bytes, &[Piece::Text(b"last")]);
+        assert!(lines(&bytes).expect("the file is whole").contains(&format!("{omission:?}")));
+        laws::snapshots(&bytes);
+    }
+}
+
+#[test]
 fn old_encodings_and_rare_records_are_read() {
     let zipmap = b"\x09\x01h\x09\x01\x01f\x02\x01ab?\xff";
     let quicklist = b"\x0e\x01l\x01\x10\x10\0\0\0\x0d\0\0\0\x02\0\0\x01x\x03\xf6\xff";
@@ -86,7 +120,7 @@ fn an_error_names_offset_and_key_and_trusts_no_length() {
         assert!(error.to_string().starts_with(&expected), "{error}");
     }
     let error = lines(&file(b"\x16\x01k")).expect_err("only Valkey has type 22").to_string();
-    assert!(error.contains("in the key 'k': type 22 is unknown"), "{error}");
+    assert!(error.contains("key 'k': the file is damaged (type 22 is unknown)"), "{error}");
 }
 
 #[test]

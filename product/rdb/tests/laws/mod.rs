@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use flotilla_rdb::aof::{Commands, manifest};
-use flotilla_rdb::{Error, Payload, Reader, Record, Writer};
+use flotilla_rdb::{Error, Payload, Problem, Reader, Record, Writer};
 
 /// A source that returns a few bytes per read.
 struct Trickle<'a>(&'a [u8]);
@@ -40,6 +40,10 @@ pub(crate) fn snapshots(bytes: &[u8]) {
         let payload = payload.expect("there is no limit");
         let payload = Payload::open(&payload).expect("the checksum is right");
         let read = payload.value(usize::MAX, &mut |_| ());
+        // Only files have the types of newer servers.
+        if matches!(read, Err(Problem::Type(23 | 24 | 29..=36))) {
+            return;
+        }
         assert_eq!(read.expect("one parser reads both").0, key.kind);
         let writer = writer.get_or_insert_with(|| Writer::new(Vec::new(), payload.version.max(5)));
         writer.key(key.database, &key.name, key.expires_at_ms, payload.body).expect("memory");
@@ -47,7 +51,7 @@ pub(crate) fn snapshots(bytes: &[u8]) {
     if let Some(writer) = writer {
         again = lines(&writer.finish().expect("memory")).expect("what was written is read");
     }
-    let dropped = ["Functions", "ModuleData", "Metadata"];
+    let dropped = ["Functions", "ModuleData", "Metadata", "Blessing"];
     expected.retain(|line| !dropped.iter().any(|start| line.starts_with(start)));
     assert_eq!(again, expected);
 }

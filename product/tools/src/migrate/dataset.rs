@@ -248,6 +248,8 @@ fn reason(omission: &Omission) -> String {
         }
         Omission::Module(name) => format!("the value has the module type {name}"),
         Omission::Array => "the value is an array".to_owned(),
+        Omission::Type(name) => format!("the value is a {name}"),
+        Omission::Blessing => "the key loses the protection from eviction of BLESS".to_owned(),
         Omission::LongText => "a string, element or entry is larger than 512 MiB".to_owned(),
         Omission::Metadata => "the key loses the metadata of a module".to_owned(),
     }

@@ -291,8 +291,8 @@ fn flush_in_a_high_database_counts_and_duplicate_message_does_not() {
 fn formats_without_a_reader_are_refused_by_name() {
     let directory = tempfile::tempdir().expect("a directory for the test");
     for (bytes, name) in [
-        (&b"REDIS0015\xF2\x01"[..], "hash templates of Redis 8.10"),
-        (b"REDIS0015\x1E\x01k\x00", "in the key 'k': type 30 belongs to the hash templates"),
+        (&b"REDIS0018\x30\x01k\x00"[..], "in the key 'k': type 48 is from a newer server"),
+        (b"VALKEY081\xF2*1", "forkless sync"),
         (b"VCS\x01\x01\x00\x01", "LZ4"),
     ] {
         std::fs::write(directory.path().join("dump.rdb"), bytes).expect("there is room");
