@@ -1,13 +1,14 @@
 //! Recovers a definition from a server's `FT.INFO`, since Redis has no command that prints one.
 //!
-//! The tools that copy indexes between servers call this (`tools/indexes`), for replies of Redis
-//! and of Flotilla (`info/mod.rs`). The functions here translate the reply back into the words of
-//! `FT.CREATE`, and the usual parser checks those. So an option that Flotilla lacks is refused by
-//! its name, not dropped. A reply of another shape is an error, never a panic.
+//! The tools that copy indexes between servers call this (`tools/indexes`), for replies of Redis,
+//! of valkey-search (`valkey.rs`) and of Flotilla (`info/mod.rs`). The functions here translate the
+//! reply back into the words of `FT.CREATE`, and the usual parser checks those. So an option that
+//! Flotilla lacks is refused by its name, not dropped. A reply of another shape is an error, never
+//! a panic.
 
 use flotilla_resp::Value;
 
-use super::{Definition, Synonyms};
+use super::{Definition, Synonyms, valkey};
 use crate::error::{Error, Result};
 
 /// The entries of `index_definition` with one value, and their options in `FT.CREATE`.
@@ -27,13 +28,20 @@ impl Definition {
         let required = |pairs, name| entry(pairs, name).ok_or(Error::UnknownInfo);
         let info = array(info)?;
         let definition = array(required(info, "index_definition")?)?;
-        let mut words = texts(required(info, "index_options")?)?;
+        let is_of_valkey = valkey::is_its_info(info);
+        let mut words = if is_of_valkey {
+            valkey::index_words(info)?
+        } else {
+            texts(required(info, "index_options")?)?
+        };
         // Redis does not show a score of 0.
         if entry(definition, "default_score").is_none() {
             words.extend(["SCORE".into(), "0".into()]);
         }
         for (name, option) in OPTIONS {
-            if let Some(value) = entry(definition, name) {
+            // valkey-search shows a missing option as an empty text.
+            let is_missing = |it: &Value| is_of_valkey && it.as_bytes() == Some(b"");
+            if let Some(value) = entry(definition, name).filter(|it| !is_missing(it)) {
                 words.extend([option.into(), text(value)?]);
             }
         }
@@ -43,7 +51,11 @@ impl Definition {
         }
         words.push("SCHEMA".into());
         for attribute in array(required(info, "attributes")?)? {
-            words.extend(field_words(&texts(attribute)?)?);
+            words.extend(if is_of_valkey {
+                valkey::field_words(array(attribute)?)?
+            } else {
+                field_words(&texts(attribute)?)?
+            });
         }
         Self::parse(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
@@ -99,24 +111,24 @@ fn field_words(attribute: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
 }
 
 /// Returns `option`, the length of `list`, and then that list.
-fn counted(option: &[u8], list: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+pub(super) fn counted(option: &[u8], list: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     [vec![option.to_vec(), list.len().to_string().into()], list].concat()
 }
 
 /// Finds a value in a flat array of names and values.
-fn entry<'a>(pairs: &'a [Value], name: &str) -> Option<&'a Value> {
+pub(super) fn entry<'a>(pairs: &'a [Value], name: &str) -> Option<&'a Value> {
     pairs.chunks(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?.get(1)
 }
 
-fn array(value: &Value) -> Result<&[Value]> {
+pub(super) fn array(value: &Value) -> Result<&[Value]> {
     if let Value::Array(values) = value { Ok(values) } else { Err(Error::UnknownInfo) }
 }
 
-fn texts(value: &Value) -> Result<Vec<Vec<u8>>> {
+pub(super) fn texts(value: &Value) -> Result<Vec<Vec<u8>>> {
     array(value)?.iter().map(text).collect()
 }
 
-fn text(value: &Value) -> Result<Vec<u8>> {
+pub(super) fn text(value: &Value) -> Result<Vec<u8>> {
     match value {
         Value::Integer(integer) => Ok(integer.to_string().into()),
         _ => value.as_bytes().map(<[u8]>::to_vec).ok_or(Error::UnknownInfo),

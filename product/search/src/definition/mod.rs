@@ -21,6 +21,7 @@
 mod field;
 mod import;
 mod synonyms;
+mod valkey;
 
 use std::sync::Arc;
 
