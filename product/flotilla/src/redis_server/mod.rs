@@ -142,6 +142,11 @@ fn start(plan: &Plan, mut serve: Serve) -> anyhow::Result<ExitCode> {
         let names = plan.ignored.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         warn(format_args!("these directives have no effect, and every write is synced: {names}"));
     }
+    for name in &plan.unknown {
+        warn(format_args!(
+            "the directive {name} is unknown, and ignored: a newer Redis may have it"
+        ));
+    }
     if plan.ignored.contains("databases") {
         warn("a node has 16 databases, whatever `databases` says: SELECT fails from 16 on");
     }

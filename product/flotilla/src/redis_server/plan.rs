@@ -29,6 +29,10 @@ use super::{foreign, random_secret, shapes};
 use crate::arguments::Serve;
 use crate::settings::{self, ServeFlags, absolute, items, most_alike};
 
+/// The directives with an effect, or with a refusal, that are no settings.
+const OWN_DIRECTIVES: [&str; 6] =
+    ["cluster-enabled", "include", "rename-command", "replicaof", "slaveof", "user"];
+
 const DEFAULT_PORT: u16 = 6379;
 /// Redis's default: all IPv4 addresses, and all IPv6 addresses if the machine has any.
 const DEFAULT_BIND: &str = "* -::*";
@@ -74,6 +78,8 @@ pub(super) struct Plan {
     modules: String,
     /// The names of the directives without effect.
     pub(super) ignored: BTreeSet<String>,
+    /// The names of the ignored directives that no known server has.
+    pub(super) unknown: BTreeSet<String>,
     /// The definitions of the flags of `serve`.
     flags: ServeFlags,
 }
@@ -93,6 +99,7 @@ impl Plan {
             users: BTreeMap::new(),
             renames: Renames::default(),
             ignored: BTreeSet::new(),
+            unknown: BTreeSet::new(),
             flags: ServeFlags::new(),
         };
         for directive in configuration.directives {
@@ -138,14 +145,27 @@ impl Plan {
                 && !self.is_of_module(name)
                 && name != "log-format" =>
             {
-                let known = SETTINGS.iter().map(|it| it.name.to_owned()).chain(self.flags.keys());
-                let nearest = most_alike(known, name).map(|it| format!(", but there is '{it}'"));
-                bail!("there is no such directive{}", nearest.unwrap_or_default());
+                return self.add_unknown(directive);
             }
             // Redis knows this directive, but a node has no use for it.
             _ => drop(self.ignored.insert(name.to_owned())),
         }
         shapes::check(directive)
+    }
+
+    /// Notes a directive that a newer server may have, or fails if it must not be ignored.
+    fn add_unknown(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        let name = &directive.name;
+        let known = || {
+            let settings = SETTINGS.iter().map(|it| it.name).chain(OWN_DIRECTIVES);
+            settings.map(str::to_owned).chain(self.flags.keys())
+        };
+        if directive.words.is_empty() || foreign::may_matter(name, known()) {
+            let nearest = most_alike(known(), name).map(|it| format!(", but there is '{it}'"));
+            bail!("there is no such directive{}", nearest.unwrap_or_default());
+        }
+        self.unknown.insert(name.clone());
+        Ok(())
     }
 
     /// Notes the value of a setting that `CONFIG SET` can change.

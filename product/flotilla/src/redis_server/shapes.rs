@@ -6,7 +6,7 @@
 //! A directive is checked even if it has no effect, or if a later one overrides it. Otherwise the
 //! directive would swallow a misplaced file name, or a password's flag that lacks its dashes.
 //!
-//! Sources: `CONFIG GET *` and the configuration files of Redis 8.8 and Valkey 9.1.
+//! Sources: `CONFIG GET *` and the configuration files of Redis 8.12 and Valkey 9.2.
 
 use anyhow::{bail, ensure};
 
@@ -14,7 +14,8 @@ use super::syntax::Directive;
 
 /// The directives that take several words, which may also stand in one pair of quotes.
 const LISTS: &str = "bind client-output-buffer-limit latency-tracking-info-percentiles \
-    oom-score-adj-values rdma-bind replicaof save shutdown-on-sigint shutdown-on-sigterm slaveof";
+    oom-score-adj-values rdma-bind replicaof save shutdown-on-sigint shutdown-on-sigterm slaveof \
+    aof-offload-write-timeout io-threads-client-types";
 
 /// The directives whose one word is any text.
 const TEXTS: &str = "aclfile aof-rewrite-cpulist aof_rewrite_cpulist appenddirname appendfilename \
@@ -27,7 +28,9 @@ const TEXTS: &str = "aclfile aof-rewrite-cpulist aof_rewrite_cpulist appenddirna
     slave-announce-ip syslog-ident tls-auth-clients-user tls-ca-cert-dir tls-ca-cert-file \
     tls-cert-file tls-ciphers tls-ciphersuites tls-client-cert-file tls-client-key-file \
     tls-client-key-file-pass tls-dh-params-file tls-key-file tls-key-file-pass tls-protocols \
-    unixsocket unixsocketgroup";
+    unixsocket unixsocketgroup \
+    backupdirname enable-script-debug forkless-policy io-threads-client-types preload-file \
+    priority-subnets repl-compression";
 
 /// The directives whose words are keywords: the names, and their keywords.
 const CHOICES: [(&str, &str); 16] = [

@@ -116,6 +116,14 @@ fn users_come_from_lines_or_from_a_file() {
 }
 
 #[test]
+fn directives_of_newer_servers_are_ignored() {
+    let file = "hash-min-template-entries 0\nhash-rdb-load-max-template-entries 0\n\
+        backupdirname backup\nzset-min-future-entries 9\nmaxmemory-future-ratio 2\n";
+    let (_, ignored) = TestDirectory::new().read(file.as_bytes(), &[], "").expect("none matters");
+    assert!(ignored.contains("hash-min-template-entries"), "{ignored}");
+}
+
+#[test]
 fn a_restriction_that_cannot_be_honoured_is_refused() {
     let place = TestDirectory::new();
     place.write("users.acl", "user default off\nuser ann on db=1 +@all\n");
@@ -128,6 +136,10 @@ fn a_restriction_that_cannot_be_honoured_is_refused() {
         ("unixsocket socket\nunixsocketgroup wheel", "the group of the process"),
         ("tls-port 1\ntls-cert-file c\ntls-key-file k", "needs tls-ca-cert-file"),
         ("requirpass hush", "no such directive, but there is 'requirepass'"),
+        ("maxmemroy 1gb", "no such directive, but there is 'maxmemory'"),
+        ("inclde more.conf", "no such directive"),
+        ("tls-groups-mode require", "no such directive"),
+        ("preload-file rdb:/a.rdb", "flotilla import"),
         ("requirepass hush hush", "several values"),
         ("requirepass \"hush", "line 1: the quotes are unbalanced"),
         ("# Ours\rrequirepass hush\r", "lines must end with LF or CRLF"),
