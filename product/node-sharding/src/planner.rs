@@ -19,6 +19,7 @@ pub mod candidates;
 pub mod measuring;
 pub mod splitting;
 
+use flotilla_kv::following::MARKER;
 use flotilla_kv::{ArgsBuf, WHOLE_SHARD, moves};
 use flotilla_node_base::event::Notice;
 use flotilla_node_base::facts::Facts;
@@ -33,7 +34,7 @@ use flotilla_raft::Time;
 use flotilla_shard::sharding::{
     Edit, Group, GroupReason, Move, MoveReason, ShardCount, Sharding, from_json,
 };
-use flotilla_shard::{LEVEL_2, Life, META, NodeFacts, NodeId, ShardId, Slot};
+use flotilla_shard::{LEVEL_2, Life, META, NodeFacts, NodeId, ShardId, Slot, hashed_part};
 
 use self::measuring::Measuring;
 use self::splitting::Splitting;
@@ -185,6 +186,8 @@ impl Planner {
                 _ = next.apply(edit);
             }
         }
+        // Nodes of 0.5.0 take an importer's batches for calls, and fuse all busy keys.
+        next.groups.retain(|group| !is_of_importer(group));
         self.splitting.advance(env, &mut next);
         env.planning.want_shards(env.facts, next.shards);
         if self.measuring.advance(env, &next, &self.candidates) {
@@ -474,6 +477,11 @@ pub fn indexed_step_bytes(shards: &Shards, sender: ShardId) -> u64 {
 /// Whether an edit comes from a node's samples, and not from the operator.
 fn is_found(edit: &Edit) -> bool {
     matches!(edit, Edit::Add(group) if group.reason != GroupReason::Operator)
+}
+
+/// Whether the cluster has found a group in the transactions of `flotilla import --follow`.
+fn is_of_importer(group: &Group) -> bool {
+    group.reason != GroupReason::Operator && group.members.keys.contains(hashed_part(MARKER))
 }
 
 /// Sends a write to the meta shard, or a read to another shard.

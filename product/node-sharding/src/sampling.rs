@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::command::{Route, entry_of};
+use flotilla_kv::following::MARKER;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
@@ -130,6 +131,10 @@ impl ShardingState {
         let second = second(facts);
         let call =
             Call { declared: keys_of(commands), used: keys_of(used.iter().map(ArgsBuf::as_args)) };
+        // An importer's transaction is a batch of unrelated writes, all with the same marker.
+        if call.declared.contains(&MARKER) {
+            return;
+        }
         if !self.sampler.calls.is_empty() {
             self.sampler.count(&call, samples.weight.get());
         }

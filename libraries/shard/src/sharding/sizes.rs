@@ -7,14 +7,15 @@
 //!   unless the cluster has only one shard.
 //! - Its calls must justify its size, so that one rare call can't pull a whole application into one
 //!   shard.
-//! - A found group ends when it is not used any more.
+//! - A found group ends when it is not used any more. While the groups are *crowded*, so that a new
+//!   one may soon find no room, each found member without keys ends after a few idle seconds.
 //!
 //! The limit at which a pin ends differs from the one at which it may begin or return, so that a
 //! pin near a limit does not come and go. The operator's own pins and keys never end here.
 
 use std::collections::BTreeMap;
 
-use super::{Group, GroupReason, Members, Sharding};
+use super::{Group, GroupReason, MEMBERS_MAX, Members, Sharding};
 use crate::ShardId;
 
 /// A new group goes to a shard that has more than these bytes of it, and most of its data.
@@ -35,6 +36,8 @@ const BYTES_PER_UNDECLARED_CALL: u64 = 2 << 20;
 const COUNTED_SECONDS_MIN: u64 = 10;
 /// A found group ends after this many seconds without a call, if its pins hold no keys.
 const IDLE_SECONDS_MAX: u64 = 120;
+/// The same for each single member, while the groups are crowded.
+const CROWDED_IDLE_SECONDS_MAX: u64 = 5;
 /// A group that the cluster has found ends after this many days without use.
 const UNUSED_DAYS_MAX: u32 = 7;
 
@@ -192,6 +195,9 @@ impl Sharding {
                 !(*reason < GroupReason::UndeclaredKeys && is_counted && has_outgrown)
             });
         }
+        if self.is_crowded() {
+            self.drop_empty_members(sizes);
+        }
         // A found pin that has ended may have covered members of the operator.
         self.uncover();
         self.groups.retain(|Group { members, reason, used_on, .. }| {
@@ -201,6 +207,29 @@ impl Sharding {
             (is_used || *reason == GroupReason::Operator) && !members.is_empty()
         });
         self.place_groups(sizes, near);
+    }
+
+    /// Whether the groups have over half of the most pins, or of the most keys.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        let pins: usize = self.groups.iter().map(|it| it.members.pins.len()).sum();
+        let keys: usize = self.groups.iter().map(|it| it.members.keys.len()).sum();
+        pins.max(keys) > MEMBERS_MAX / 2
+    }
+
+    /// Drops the found members that are idle and have no keys, also those of a busy group.
+    fn drop_empty_members(&mut self, sizes: &Sizes) {
+        for Group { members, found, reason, .. } in &mut self.groups {
+            let stays = |name: &Vec<u8>| {
+                let is_found = *reason != GroupReason::Operator || found.contains(name);
+                let idle_seconds = sizes.uses.get(name).map_or(0, |it| it.idle_seconds);
+                !is_found
+                    || idle_seconds <= CROWDED_IDLE_SECONDS_MAX
+                    || sizes.of_pin(name) != Some(0)
+            };
+            members.pins.retain(stays);
+            members.keys.retain(stays);
+        }
     }
 
     /// Whether a found group may be added: its new pins are measured, fit into a node and are

@@ -198,6 +198,22 @@ fn found_members_end_with_their_keys_or_by_forbid() {
 }
 
 #[test]
+fn groups_of_deleted_keys_make_room_for_a_new_one() {
+    let mut sharding = with_shards(1);
+    let queue = |number: usize| group(&[&format!("q{number}:")], &[], GroupReason::UndeclaredKeys);
+    let full = (0..).take_while(|it| sharding.apply(&Edit::Add(queue(*it))).is_ok()).count();
+    // The first queue has keys, and the second one has calls.
+    let pins: Vec<_> = (0..full).map(|it| (format!("q{it}:"), u64::from(it == 0), 0)).collect();
+    let mut sizes = measured(&pins, 0);
+    for (pin, it) in &mut sizes.uses {
+        it.idle_seconds = if pin == b"q1:" { 0 } else { 6 };
+    }
+    sharding.review_groups(&sizes, &[], 0);
+    assert_eq!(sharding.groups.len(), 2);
+    sharding.apply(&Edit::Add(queue(full))).expect("there is room again");
+}
+
+#[test]
 fn members_of_the_operator_outlast_a_found_pin_that_covers_them() {
     let own = group(&["c1:"], &["c2"], GroupReason::Operator);
     let oversized = Sizes { memory_bytes: 1 << 20, ..measured(&[("c".into(), 60, 0)], 0) };

@@ -20,6 +20,8 @@ use crate::{Env, second, tick_micros};
 
 /// The time between two rounds, in ticks of the planner.
 const ROUND_TICKS: u64 = 25;
+/// The same while the groups are crowded, and those of deleted keys must make room.
+const CROWDED_ROUND_TICKS: u64 = 5;
 /// Calls are summed over this many seconds.
 const COUNTED_SECONDS: u64 = 2;
 
@@ -93,7 +95,8 @@ impl Measuring {
         // One shard without groups has nothing to balance.
         let has_use = members != Members::default() || sharding.shards > 1;
         if self.round.is_none() && has_use && (!self.sizes.covers(&members) || now >= self.due_at) {
-            self.due_at = now + ROUND_TICKS * tick_micros(env.facts);
+            let ticks = if sharding.is_crowded() { CROWDED_ROUND_TICKS } else { ROUND_TICKS };
+            self.due_at = now + ticks * tick_micros(env.facts);
             let number = env.requests.next_number();
             let shards = env.facts.data_shards.clone();
             for shard in &shards {
