@@ -1,5 +1,5 @@
-//! The settings that make a cluster, or some of its databases, a cache. [`crate::eviction`] acts on
-//! them.
+//! The settings that make a cluster, or some of its databases, a cache, and the quotas of
+//! databases. [`crate::eviction`] acts on the former, and the clients' nodes on the latter.
 //!
 //! The meta shard stores them among its [metadata](crate::metadata), from feature level 2 on. The
 //! records of that kind also hold other settings, which this file skips.
@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `policy` | the name of a [`Policy`] |
 //! | the number of a database, in decimal | its budget: bytes, in decimal |
+//! | `quota ` and such a number, from level 6 on | the database's quota, likewise |
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,8 @@ use crate::metadata::{Kind, Metadata};
 
 /// The name of the policy's record.
 pub(crate) const POLICY: &[u8] = b"policy";
+/// The start of the name of a quota's record.
+pub(crate) const QUOTA: &[u8] = b"quota ";
 
 /// The order in which keys are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,13 +66,15 @@ impl Policy {
     }
 }
 
-/// The keys that a cluster may evict.
+/// The keys that a cluster may evict, and the databases that may not grow beyond a size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CacheSettings {
     /// The policy at a node's memory limit, for all databases.
     pub policy: Policy,
     /// The databases that are caches, each with its budget over all shards, bytes.
     pub budgets: BTreeMap<u8, u64>,
+    /// The databases with a quota, each with that quota over all shards, bytes.
+    pub quotas: BTreeMap<u8, u64>,
 }
 
 impl CacheSettings {
@@ -79,6 +84,8 @@ impl CacheSettings {
         for (name, value) in metadata.iter_of(Kind::SETTINGS) {
             if name == POLICY {
                 settings.policy = Policy::parse(value).unwrap_or_default();
+            } else if let Some(database) = name.strip_prefix(QUOTA) {
+                settings.quotas.extend(database_in(database).zip(number_in(value)));
             } else {
                 settings.budgets.extend(database_in(name).zip(number_in(value)));
             }
@@ -96,6 +103,14 @@ impl CacheSettings {
     pub fn evicts_from(&self, database: u8) -> bool {
         self.policy.0.is_some() || self.budgets.contains_key(&database)
     }
+}
+
+/// The sentence on a database that has reached its quota.
+pub fn over_quota(database: u8) -> String {
+    format!(
+        "database {database} has reached its quota: delete keys, or raise the quota with `flotilla \
+         set quota`"
+    )
 }
 
 /// Parses the number of a database.

@@ -42,6 +42,7 @@ mod keys;
 mod local;
 mod missing_search;
 mod passwords;
+mod reach;
 mod readiness;
 mod resolve;
 mod route;
@@ -70,6 +71,7 @@ pub use local::{
 };
 pub use missing_search::missing_search_error;
 pub use passwords::Passwords;
+pub use reach::Reach;
 pub use readiness::{Readiness, awaited_keys};
 pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;

@@ -29,6 +29,7 @@ use crate::cache_settings::{CacheSettings, Order};
 use crate::command::{TABLE_VERSION, table_version};
 use crate::keyspace::{Aging, DatabaseSet, LockedKey, Victim};
 use crate::level::Gate;
+use crate::live_documents::INDEXED_DATABASE;
 use crate::machine::{FREED_PER_ENTRY, Machine};
 use hand::{Hand, Selection};
 
@@ -201,7 +202,21 @@ impl Machine {
 
     /// The memory of the databases that are caches, bytes.
     pub fn cached_memory(&self, settings: &CacheSettings) -> u64 {
-        settings.budgets.keys().map(|database| self.database_memory(*database)).sum()
+        self.budgets(settings).map(|(database, _)| self.database_memory(database)).sum()
+    }
+
+    /// The caches with their budgets, except one whose keys all belong to an importer (P31).
+    fn budgets(&self, settings: &CacheSettings) -> impl Iterator<Item = (u8, u64)> {
+        let is_imported =
+            |database| self.state.imported().is_some_and(|it| it.has_all_of(database));
+        let all = settings.budgets.iter().map(|(database, budget)| (*database, *budget));
+        all.filter(move |(database, _)| !is_imported(*database))
+    }
+
+    /// The memory that counts towards a database's quota: its keys, and their search indexes.
+    pub fn quota_memory(&self, database: u8) -> u64 {
+        let of_indexes = if database == INDEXED_DATABASE { self.index_bytes() } else { 0 };
+        self.database_memory(database) + of_indexes
     }
 
     /// The memory of all keys that may be evicted, bytes; an estimate under a volatile policy.
@@ -235,7 +250,7 @@ impl Machine {
     /// The largest excess of this shard, given its allowance in bytes.
     pub fn excess(&self, settings: &CacheSettings, allowance: u64) -> Option<Excess> {
         let keyspace = &self.state.keyspace;
-        let has_cached = settings.budgets.keys().any(|it| keyspace.database_len(*it).0 > 0);
+        let has_cached = self.budgets(settings).any(|(it, _)| keyspace.database_len(it).0 > 0);
         // The keys that go at the allowance. The caches go first, whatever the policy.
         let at_limit = match settings.policy.0 {
             _ if has_cached => Some(settings.selection_of(settings.caches())),
@@ -247,7 +262,7 @@ impl Machine {
             }),
         };
         let of_all = at_limit.and_then(|it| Excess::of(it, self.memory(), allowance));
-        let of_caches = settings.budgets.iter().filter_map(|(&database, &budget)| {
+        let of_caches = self.budgets(settings).filter_map(|(database, budget)| {
             let share = self.owned().share_of(budget);
             let selection = settings.selection_of([database].into_iter().collect());
             Excess::of(selection, keyspace.database_memory(database), share)

@@ -50,8 +50,10 @@ use crate::args::{Args, ArgsBuf};
 use crate::command::{Route, Spec, entry_of};
 use crate::execute::lending::Loan;
 use crate::keyspace::DATABASES;
+use crate::metadata::Metadata;
 use crate::scope::{Scope, SlotSet};
 use crate::scripts::{key_in_other_database, pattern_keys};
+use crate::selection::Selection;
 use crate::state::ShardState;
 use crate::transactions::TransactionId;
 
@@ -67,8 +69,8 @@ pub struct LockedKeys<'a> {
     shards: &'a [ShardId],
     read_shards: ReadShards<'a>,
     now_ms: u64,
-    /// Whether the shards follow a Redis, and so must not remove expired keys themselves (P31).
-    pauses_expiry: bool,
+    /// The keys for which the shards follow a Redis, and whose expiry they have paused (P31).
+    paused: Option<Selection>,
     databases: [Database; DATABASES as usize],
     /// The keys to prefetch: those that a listing or an earlier attempt has named.
     expected: VecDeque<Key>,
@@ -119,7 +121,7 @@ impl<'a> LockedKeys<'a> {
             shards,
             read_shards,
             now_ms: 0,
-            pauses_expiry: false,
+            paused: None,
             databases: std::array::from_fn(|number| Database::backed_by(number as u8)),
             expected: expected.into_iter().map(|(database, name)| Key { database, name }).collect(),
             write_set: BTreeMap::new(),
@@ -140,6 +142,11 @@ impl<'a> LockedKeys<'a> {
         (!self.shards.is_empty()).then_some(self.now_ms)
     }
 
+    /// Gives the call's temporary keyspace the shards' pause of expiry, before the first command.
+    pub fn prepare(&self, state: &mut ShardState) {
+        state.metadata = self.paused.as_ref().map(|it| Box::new(Metadata::pausing(it)));
+    }
+
     /// Whether the call has failed at a command that needs a shard which is not locked.
     pub fn needs_all_shards(&self) -> bool {
         matches!(self.error, Some(CallError::NeedsAllShards))
@@ -153,9 +160,6 @@ impl<'a> LockedKeys<'a> {
     /// Either answers a command and returns true, or prepares `state` so that the caller can run
     /// the command there. A failed call answers every command with its error.
     pub fn answers(&mut self, state: &mut ShardState, args: Args<'_>, out: &mut Vec<u8>) -> bool {
-        if self.pauses_expiry && !state.pauses_expiry() {
-            pause_expiry(state);
-        }
         // After a failed read, a key that exists could look absent.
         if let Some(error) = &self.error {
             out.extend_from_slice(error.reply());
@@ -196,8 +200,10 @@ impl<'a> LockedKeys<'a> {
     /// Sets the call's time from the shards' replies to [`LockedRead::Time`].
     fn read_clocks(&mut self) -> Result<(), CallError> {
         let replies = self.read_all(&self.request(LockedRead::Time, 0, []))?;
-        // Each reply is a time in 8 bytes, and then one byte: 1 if the shard pauses expiry.
-        self.pauses_expiry = replies.iter().any(|reply| reply.last() == Some(&1));
+        // Each reply is a time in 8 bytes, an importer's selection if there is one, and then one
+        // byte: 1 if the shard pauses expiry.
+        let paused = replies.iter().find_map(|reply| reply.strip_suffix(&[1])?.get(8..));
+        self.paused = paused.map(|bytes| Selection::from_bytes(bytes).unwrap_or_default());
         let clocks = replies.iter().filter_map(|reply| reply.first_chunk());
         self.now_ms = clocks.map(|bytes| u64::from_le_bytes(*bytes)).min().unwrap_or(0);
         Ok(())
@@ -306,12 +312,6 @@ fn keys_of(spec: &Spec, args: Args<'_>) -> Vec<Key> {
     let named = spec.keys(args).into_iter().flatten().map(|(_, name)| (args.database(), name));
     let all = named.chain(key_in_other_database(args));
     all.map(|(database, name)| Key { database, name: name.to_vec() }).collect()
-}
-
-/// Makes the writes on a temporary keyspace see expired keys, as in shards that follow a Redis.
-fn pause_expiry(state: &mut ShardState) {
-    let pause = ArgsBuf::from_slices(&[b"FLOTILLA", b"EXPIRY", b"PAUSE"]);
-    state.write(&scope_of(pause.as_args(), 0), pause.as_args(), &mut Vec::new());
 }
 
 /// The scope of a command whose keys may be in any slots.

@@ -93,6 +93,11 @@ pub const REPLY_TOO_LONG: &[u8] =
 /// The text of the error for a command that needs memory at the memory limit.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
+/// The text of that error for a database at its quota. Libraries know the error by its start.
+pub fn quota_error(database: u8) -> String {
+    format!("{OUT_OF_MEMORY} The {}", crate::cache_settings::over_quota(database))
+}
+
 /// So many arguments of a command are covered by the reservation of its batch or its script.
 const FEW_ARGUMENTS: usize = 8;
 
@@ -283,7 +288,8 @@ impl ShardState {
         let start = out.len();
         // While the shard follows a Redis (`flotilla import --follow`), only that server removes
         // keys. So its writes must find the keys that have expired here.
-        if ((spec.is_write() && !spec.is_own()) || spec.role == Role::Lend) && self.pauses_expiry()
+        if ((spec.is_write() && !spec.is_own()) || spec.role == Role::Lend)
+            && self.pauses_expiry_for(spec, args)
         {
             scope.now_ms = self.clock_without_expiry(spec, args, scope.now_ms);
         }

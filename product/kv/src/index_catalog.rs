@@ -18,7 +18,7 @@ use flotilla_search::{Definition, Synonyms};
 
 use crate::args::{Args, ArgsBuf};
 use crate::internal::Internal;
-use crate::metadata::{Kind, Metadata};
+use crate::metadata::{Kind, Metadata, MetadataChange};
 
 /// The kind's name, which also begins its item in the stream of changes.
 pub const KIND_NAME: &str = "indexes";
@@ -180,6 +180,18 @@ impl Metadata {
     pub fn encoded_indexes(&self) -> Option<Vec<u8>> {
         self.indexes().next()?;
         Some(ArgsBuf::from_slices(&self.words_of(Kind::INDEXES)).as_args().bytes().to_vec())
+    }
+
+    /// Like [`Metadata::encoded_indexes`], for the indexes with some names.
+    pub fn encoded_indexes_where(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+        let others = self.indexes().filter(|(name, _)| !is_wanted(name));
+        let others = others.flat_map(|(name, _)| [record_of_index(name), record_of_synonyms(name)]);
+        let aliases = self.aliases().filter(|(_, name)| !is_wanted(name));
+        let records: Vec<_> = others.chain(aliases.map(|(it, _)| record_of_alias(it))).collect();
+        let deletions: Vec<_> = records.iter().map(|it| MetadataChange::Delete(it)).collect();
+        let mut wanted = self.clone();
+        wanted.change(Kind::INDEXES, &deletions).expect("deletions exceed no limit");
+        wanted.encoded_indexes()
     }
 
     /// The name and the stored bytes of each index.

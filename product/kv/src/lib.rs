@@ -41,7 +41,7 @@
 //! | commands | `command`, `commands`, `execute` | the table's columns; rows and functions by family; the call of a row's function |
 //! | | `state`, `transactions`, `entry`, `witness` | `ShardState`, on which commands run; its lock queue and decisions; the format of entries and of waiting commands; the names of requests that may end a process |
 //! | | `scripts`, `exclusive`, `functions`, `permissions`, `publications` | Lua calls and the script cache; calls that lock all shards; stored libraries; ACL checks; messages |
-//! | keys | `keyspace`, `metadata`, `cache_settings`, `following`, `index_catalog`, `live_documents`, `feed`, `changes`, `moves` | hash tables, expiry, watches, the undo log; functions, scripts, users, settings and the definitions of indexes; the formats of effects, of their readers and of moves |
+//! | keys | `keyspace`, `metadata`, `cache_settings`, `selection`, `following`, `index_catalog`, `live_documents`, `feed`, `changes`, `moves` | hash tables, expiry, watches, the undo log; functions, scripts, users, settings and the definitions of indexes; the formats of effects, of their readers and of moves |
 //! | values | `values` | lists, sets, hashes, sorted sets and streams, packed or as trees; JSON documents and strings, whole or in pieces |
 //! | base | `args`, `internal`, `parse`, `hashing`, `scope`, `prefix_set`, `level`, `limits` | encoded commands, those that nodes send to shards, numbers and globs, hash functions, owned slots, prefixes of keys, the running command's feature level, limits |
 //!
@@ -82,6 +82,7 @@ pub mod publications;
 pub mod rare;
 pub mod scope;
 pub mod scripts;
+pub mod selection;
 pub mod session;
 pub mod snapshot;
 

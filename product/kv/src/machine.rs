@@ -74,6 +74,7 @@ use crate::level::Gate;
 use crate::metadata::Metadata;
 use crate::rare::Limit;
 use crate::scope::{Ownership, SlotSet};
+use crate::selection::Selection;
 use crate::session::Sessions;
 use crate::snapshot::SnapshotWriter;
 use crate::state::ShardState;
@@ -389,9 +390,12 @@ impl Machine {
             return Some(0);
         }
         let next_ms = self.state.keyspace.next_expiry_ms()?;
-        // During `flotilla import --follow`, only the followed Redis removes expired keys. So a
-        // clock entry, which only advances the time, would purge nothing.
-        if self.state.pauses_expiry() { None } else { Some(next_ms) }
+        let Some(metadata) = self.metadata().filter(|it| it.pauses_expiry()) else {
+            return Some(next_ms);
+        };
+        // During `flotilla import --follow`, only the followed Redis removes its expired keys. So a
+        // clock entry, which only advances the time, serves only a sweep of the other keys.
+        metadata.imported().map(|_| next_ms.max(metadata.sweep().next_step_ms()))
     }
 
     /// Number of keys, expired ones that were not purged yet included.
@@ -440,7 +444,9 @@ impl Machine {
 
     /// The value of an importer's [`MARKER`], if this shard has that key.
     pub fn import_marker(&self) -> Option<Cow<'_, [u8]>> {
-        self.state.keyspace.short_string(slot_of(MARKER), MARKER, self.clock_ms)
+        let database = self.state.imported().map_or(0, Selection::database_of_marker);
+        let keyspace = &self.state.keyspace;
+        keyspace.short_string(keyspace.table(slot_of(MARKER), database), MARKER, self.clock_ms)
     }
 
     /// Bytes of keys and values, including the per-key table overhead.
@@ -449,7 +455,7 @@ impl Machine {
     }
 
     /// Returns the cluster's metadata, such as functions and users, if this machine is the meta
-    /// shard's and has ever had any. A data shard has only the record that pauses expiry.
+    /// shard's and has ever had any. A data shard has only the records that pause expiry.
     pub fn metadata(&self) -> Option<&Metadata> {
         self.state.metadata.as_deref()
     }

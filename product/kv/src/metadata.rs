@@ -21,12 +21,14 @@ use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use crate::args::{Args, ArgsBuf, Malformed};
+use crate::following::IMPORTED;
 use crate::hashing::{chain, hash_words};
 use crate::internal::Internal;
 pub use crate::limits::NAME_BYTES_MAX;
 use crate::limits::{
     FUNCTIONS_BYTES_MAX, INDEX_DEFINITIONS_BYTES_MAX, SCRIPTS_BYTES_MAX, USERS_BYTES_MAX,
 };
+use crate::selection::Selection;
 
 /// A kind of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +114,8 @@ impl MetadataKind {
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
     kinds: BTreeMap<Kind, KindStore>,
+    /// The compiled form of the record [`IMPORTED`].
+    pub(crate) imported: Option<Arc<Selection>>,
 }
 
 /// The records of a kind.
@@ -274,7 +278,18 @@ impl Metadata {
             store.apply(*change);
             store.journal.record(*change, store.version);
         }
+        let may_select = |change: &MetadataChange<'_>| match *change {
+            MetadataChange::Set(name, _) | MetadataChange::Delete(name) => name == IMPORTED,
+            MetadataChange::Clear => true,
+        };
+        if changes.iter().any(may_select) {
+            self.compile_selection();
+        }
         Ok(())
+    }
+
+    fn compile_selection(&mut self) {
+        self.imported = self.setting(IMPORTED).and_then(Selection::from_bytes).map(Arc::new);
     }
 
     /// The name of a kind, followed by the name and the bytes of each of its records.
@@ -329,6 +344,9 @@ impl Metadata {
         let kind = Kind::of_number(kind);
         let store = kind.and_then(|kind| self.kinds.get_mut(&kind));
         store.ok_or(Malformed::new("kind of a document"))?.set(name, bytes);
+        if name == IMPORTED {
+            self.compile_selection();
+        }
         Ok(())
     }
 }

@@ -16,10 +16,12 @@ use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
 use crate::args::Args;
 use crate::command::Spec;
 use crate::functions::library_codes;
+use crate::keyspace::Entry;
 use crate::machine::{FREED_PER_ENTRY, Machine};
 use crate::scope::{Scope, SlotSet};
 use crate::snapshot::PART_MAX;
 use crate::state::ShardState;
+use crate::values::Value;
 use crate::values::serialize::{Serializer, Server};
 
 /// The time of the clock during a replay: the earliest one.
@@ -59,6 +61,28 @@ impl Replay {
         self.state.write(&scope, args, &mut self.reply);
         self.state.keyspace.free(FREED_PER_ENTRY);
         self.reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
+    }
+
+    /// The memory of the keys, as a shard counts it.
+    pub fn memory(&self) -> u64 {
+        self.state.keyspace.memory()
+    }
+
+    /// The same for one string of this length.
+    pub fn string_memory(key: &[u8], length: usize, expires: bool) -> u64 {
+        let empty = Entry { value: Value::String(b""), expires_at_ms: expires.then_some(START_MS) };
+        empty.memory_bytes(key) + length as u64
+    }
+
+    /// Allocates the table of a key's slot, as the key's first write would.
+    pub fn touch_slot(&mut self, database: u8, key: &[u8]) {
+        let keyspace = &mut self.state.keyspace;
+        keyspace.allocate(keyspace.table(slot_of(key), database));
+    }
+
+    /// The memory of the slots' tables, without their keys.
+    pub fn table_bytes(&self) -> u64 {
+        self.state.keyspace.table_bytes()
     }
 
     /// Passes on a snapshot of the keys, whether expired or not, in chunks for an

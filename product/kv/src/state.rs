@@ -16,10 +16,13 @@ use std::mem;
 use crate::execute::{MemoryNeeds, Meter};
 use flotilla_lua::Interrupt;
 
+use crate::args::Args;
+use crate::command::Spec;
 use crate::hashing::hash_words;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, KeyBackup, Keyspace};
 use crate::metadata::Metadata;
 use crate::scripts::{Attempt, Budget, ScriptCache};
+use crate::selection::Selection;
 use crate::transactions::{LockQueue, LockSet, ReplayContext, Transactions};
 use crate::witness::Witness;
 
@@ -33,7 +36,7 @@ pub struct ShardState {
     /// The keys.
     pub keyspace: Keyspace,
     pub(crate) transactions: Transactions,
-    /// The cluster's metadata, in the meta shard. A data shard has only the record that pauses
+    /// The cluster's metadata, in the meta shard. A data shard has only the records that pause
     /// expiry.
     pub(crate) metadata: Option<Box<Metadata>>,
     pub(crate) scripts: ScriptCache,
@@ -180,8 +183,25 @@ impl ShardState {
     /// transaction commits at the time of its prepare, and must find the key again.
     #[inline]
     pub(crate) fn purge(&mut self, now_ms: u64, at_most: usize) {
+        if self.imported().is_some() {
+            return self.sweep(now_ms, at_most);
+        }
         let is_held = |key| self.transactions.lock_queue().is_some_and(|queue| queue.is_held(key));
         self.keyspace.purge_unlocked(self.expiry_clock(now_ms), at_most, is_held);
+    }
+
+    /// Like `purge`, while the expiry of some keys is paused.
+    #[cold]
+    fn sweep(&mut self, now_ms: u64, at_most: usize) {
+        // The meta shard has the selection too, but no keys.
+        let Some(metadata) = self.metadata.as_mut().filter(|it| it.pauses_expiry()) else { return };
+        let is_held = |key| self.transactions.lock_queue().is_some_and(|it| it.is_held(key));
+        let is_kept = |database, key: &[u8]| metadata.pauses_expiry_of(database, key);
+        let before = metadata.sweep();
+        let sweep = self.keyspace.sweep(before, now_ms, at_most, &is_kept, &is_held);
+        if sweep != before {
+            metadata.set_sweep(sweep);
+        }
     }
 
     /// Takes the random seed and the clock offset of `other`, and returns the present ones for
@@ -240,21 +260,55 @@ impl ShardState {
         result
     }
 
-    /// Whether the shard follows a Redis, which alone decides when a key is removed (P31).
+    /// Whether the shard follows a Redis, which alone decides when its keys are removed (P31).
     #[inline]
     pub(crate) fn pauses_expiry(&self) -> bool {
         self.metadata.as_ref().is_some_and(|it| it.pauses_expiry())
     }
 
-    /// The time by which entries find keys expired: never, while expiry is paused.
+    /// The keys of that Redis, unless these are all keys.
+    #[inline]
+    pub(crate) fn imported(&self) -> Option<&Selection> {
+        self.metadata.as_ref()?.imported().map(|it| &**it)
+    }
+
+    /// Whether expiry is paused for every key.
+    #[inline]
+    pub(crate) fn pauses_all_expiry(&self) -> bool {
+        self.pauses_expiry() && self.imported().is_none()
+    }
+
+    /// Whether expiry is paused for all keys of a command. Only the importer writes such keys.
+    #[inline]
+    pub(crate) fn pauses_expiry_for(&self, spec: &Spec, args: Args<'_>) -> bool {
+        let has_all_keys = |selection: &Selection| {
+            let mut keys = spec.keys(args).into_iter().flatten();
+            spec.has_keys() && keys.all(|(_, key)| selection.reserves(args.database(), key))
+        };
+        self.pauses_expiry() && self.imported().is_none_or(has_all_keys)
+    }
+
+    /// The time by which entries find keys expired: never, while expiry is paused for all keys.
     #[inline]
     pub(crate) fn expiry_clock(&self, now_ms: u64) -> u64 {
+        if self.pauses_all_expiry() { BEFORE_ANY_EXPIRY_MS } else { now_ms }
+    }
+
+    /// The same for one key.
+    pub(crate) fn expiry_clock_of(&self, database: u8, key: &[u8], now_ms: u64) -> u64 {
+        let is_paused = self.metadata.as_ref().is_some_and(|it| it.pauses_expiry_of(database, key));
+        if is_paused { BEFORE_ANY_EXPIRY_MS } else { now_ms }
+    }
+
+    /// The same for the copy of a feed. During an import the copy has all expired keys, and the
+    /// reader gets a `DEL` for each one that goes.
+    pub(crate) fn expiry_clock_of_copy(&self, now_ms: u64) -> u64 {
         if self.pauses_expiry() { BEFORE_ANY_EXPIRY_MS } else { now_ms }
     }
 
-    /// Whether the writes come from a Redis's append-only file or replication stream.
-    pub(crate) fn is_replay(&self) -> bool {
-        self.context.is_replay || self.pauses_expiry()
+    /// Whether a write comes from a Redis's append-only file or replication stream.
+    pub(crate) fn is_replay(&self, spec: &Spec, args: Args<'_>) -> bool {
+        self.context.is_replay || self.pauses_expiry_for(spec, args)
     }
 
     /// The view for reads.

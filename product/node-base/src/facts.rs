@@ -6,8 +6,11 @@
 //! Nothing here is replicated. The maps, the feature level and the cluster's settings are this
 //! node's copies of replicated state, and may lag. Before the founding, those copies are empty.
 
+use std::sync::Arc;
+
 use flotilla_kv::TransactionId;
 use flotilla_kv::entry::Origin;
+use flotilla_kv::selection::Selection;
 use flotilla_raft::Time;
 use flotilla_search::limits::WORK_PER_MS;
 use flotilla_shard::sharding::SEARCH_TIMEOUT_MS_MAX;
@@ -52,6 +55,8 @@ pub struct Facts {
     pub run_state: RunState,
     /// The token that a connection needs in order to write; 0 unless the cluster follows a Redis.
     pub importer: u64,
+    /// The keys that need this token, unless all do.
+    pub imported: Option<Arc<Selection>>,
     /// The time of the present turn once its timers or `end_turn` have begun; before that, of the
     /// last turn.
     pub last_now: Now,
@@ -159,6 +164,7 @@ impl Facts {
                 is_cut_off: false,
             },
             importer: 0,
+            imported: None,
             last_now: now,
             timeouts_from: Time(0),
             record: None,
@@ -276,6 +282,11 @@ impl Facts {
     /// The id under which shards know this node's transaction or watch with this number.
     pub fn transaction_id(&self, number: u64) -> TransactionId {
         TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
+    }
+
+    /// Whether the cluster follows a Redis with all its keys.
+    pub fn imports_all_keys(&self) -> bool {
+        self.importer > 0 && self.imported.is_none()
     }
 
     /// The shard in which an importer stores its progress; `None` unless the cluster follows a

@@ -130,7 +130,8 @@ impl Clients {
     /// joined, which the caller must park.
     ///
     /// Each command is admitted and planned like any other. `check_node`'s decision on the batch's
-    /// first command holds for all commands on keys, except the first write behind reads.
+    /// first command holds for all commands on keys, except the first write behind reads, and the
+    /// writes during an import of some keys.
     fn fill_batch(
         &mut self,
         facts: &Facts,
@@ -149,7 +150,7 @@ impl Clients {
                 return Some(spec);
             }
             if spec.is_write()
-                && !batch.needs_locks()
+                && (!batch.needs_locks() || facts.imported.is_some())
                 && !admits_write(facts, shards, &self.connections.connection(conn)?, spec)
             {
                 return Some(spec);

@@ -28,7 +28,7 @@
 //!
 //! # Permissions and room
 //!
-//! `Permissions::authorize` alone decides on permissions, and `Growth::shortage_error` on the room
+//! `Permissions::authorize` alone decides on permissions, and `Growth::refusal` on the room
 //! for more data. They are asked at these moments:
 //!
 //! | command | permissions | room |
@@ -43,7 +43,6 @@ use std::ops::ControlFlow;
 
 use flotilla_kv::args::Args;
 use flotilla_kv::command::{AclVerb, ConfigVerb, Family, Local, Role, Route, ScriptVerb, Spec};
-use flotilla_kv::following::READ_ONLY;
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::{ConnId, Now, PortKind};
 use flotilla_node_base::facts::Facts;
@@ -62,7 +61,7 @@ use crate::metadata::changes::changes_metadata;
 use crate::metadata::gate::Decision;
 use crate::metadata::reloads::Reload;
 use crate::plan::{CommandPlanner, has_outdated_map, shard_of};
-use crate::replication::changes_data;
+use crate::replication::{changes_data, refusal_of_import};
 use crate::stats::Stats;
 use crate::users::audit;
 use crate::write_limits::WriteLimits;
@@ -372,11 +371,9 @@ fn check_node(
         return NodeCheck::TurnAway;
     }
     let Some(metadata) = stale else {
-        return match refusal_of_writes(facts, shards, caller) {
-            Some(error) if changes_data(&caller.client, spec) => {
-                reject(caller, spec, format!("-{error}\r\n").as_bytes())
-            }
-            _ => NodeCheck::Run,
+        return match refusal_of_write(facts, shards, caller, spec) {
+            Some(error) => reject(caller, spec, format!("-{error}\r\n").as_bytes()),
+            None => NodeCheck::Run,
         };
     };
     // Without the lease, nothing runs that changes data, so the check above is not needed.
@@ -388,16 +385,23 @@ fn check_node(
     }
 }
 
-/// The error that a client's writes get before they start, if any.
+/// The error that a client's command gets before it starts, if it may not change data.
 #[inline(always)]
-fn refusal_of_writes(facts: &Facts, shards: &Shards, caller: &Caller) -> Option<&'static str> {
-    // While the cluster follows a Redis, only the importer's connection writes (P31). Otherwise
-    // both tokens are 0.
-    if facts.importer != caller.client.session().importer {
-        return Some(READ_ONLY);
+fn refusal_of_write(
+    facts: &Facts,
+    shards: &Shards,
+    caller: &Caller,
+    spec: &Spec,
+) -> Option<&'static str> {
+    // Both tokens are 0 unless the cluster follows a Redis (P31).
+    if facts.importer | caller.client.session().importer != 0
+        && let Some(error) = refusal_of_import(facts, &caller.client, spec)
+    {
+        return Some(error);
     }
     // As in Redis, for `min-replicas-to-write`.
-    shards.lacks_replicas.then_some("NOREPLICAS Not enough good replicas to write.")
+    (shards.lacks_replicas && changes_data(&caller.client, spec))
+        .then_some("NOREPLICAS Not enough good replicas to write.")
 }
 
 /// Whether [`check_node`] would surely let a write run, given that it has just let a read run.
@@ -409,7 +413,7 @@ pub(crate) fn admits_write(
 ) -> bool {
     !caller.is_paused(spec)
         && !caller.has_ended()
-        && refusal_of_writes(facts, shards, caller).is_none()
+        && refusal_of_write(facts, shards, caller, spec).is_none()
 }
 
 /// Answers a command with an error. A rejected `EXEC` discards its transaction, and so its watch.
@@ -457,8 +461,8 @@ impl<'a> FastPath<'a> {
     ) -> Option<Start> {
         let key = routing_key(facts, io, self.shards, caller, spec)?;
         let map = facts.map.as_ref()?;
-        // Some shard is full. The planner finds out whether this command concerns that shard.
-        if self.shards.growth.may_refuse(spec) {
+        // A shard or a database is full. The planner finds out whether that concerns this command.
+        if self.shards.growth.may_refuse(spec, caller.client.args()) {
             return None;
         }
         let slot = slot_of(key);

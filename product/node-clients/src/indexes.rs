@@ -11,6 +11,7 @@
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Combine, IndexChange, Merge, Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::following::KEYS_READ_ONLY;
 use flotilla_kv::index_catalog::NamedIndex;
 use flotilla_node_base::event::{ConnId, Now, PortKind};
 use flotilla_node_base::facts::Facts;
@@ -26,6 +27,7 @@ use smallvec::SmallVec;
 
 use crate::connection::{Protocol, Queued, Start, Wait};
 use crate::plan::plan_command;
+use crate::replication::covers_imported_keys;
 use crate::search::{
     Env, Event, MergeJob, Progress, Search, admit_change, admit_search, request_for_change,
 };
@@ -143,6 +145,9 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         match admit_change(backend.shards.indexing.catalog(), &mut caller.client, spec, change) {
             Ok(None) => self.send_index_change(facts, io, backend, conn, spec, change),
+            Ok(Some(index)) if covers_imported_keys(facts, &index) => {
+                self.reply_locally(conn, format!("-{KEYS_READ_ONLY}\r\n").as_bytes())
+            }
             Ok(Some(index)) if facts.has(Gate::AtomicDrops) => {
                 self.start_drop_with_keys(facts, io, backend, conn, spec, &index)
             }

@@ -141,8 +141,9 @@ impl Clients {
         let settings = stored_metadata(backend.shards)
             .map_or_else(|| backend.shards.cache.settings().clone(), CacheSettings::of);
         // A leader evicts only under the lease, since the policy may have changed (P27). During an
-        // import, the source decides which keys go.
-        let evicts_until = if facts.importer > 0 { Time(0) } else { self.metadata.current_until() };
+        // import of all keys, the source decides which keys go.
+        let evicts_until =
+            if facts.imports_all_keys() { Time(0) } else { self.metadata.current_until() };
         backend.shards.set_cache_settings(facts, io, settings, evicts_until);
         if self.acl.confirm_first_users() {
             self.apply_users(facts, io, backend);

@@ -62,7 +62,7 @@ pub fn plan_command(
     io.pool = pool;
     let Plan::Requests(requests, _) = &plan else { return plan };
     let concerned = requests.iter().map(|request| request.shard);
-    shards.growth.refusal(spec, concerned).map_or(plan, Plan::Reply)
+    shards.growth.refusal(spec, client.args(), concerned).map_or(plan, Plan::Reply)
 }
 
 /// Whether a cluster client's command on all keys may go by a map in which this node has other

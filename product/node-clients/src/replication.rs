@@ -5,11 +5,14 @@
 //! [`redis_replicas`](super::redis_replicas) has their state. One transaction over all shards opens
 //! a transfer, so that the copy is of one moment (P30).
 //!
-//! **Inwards.** While the cluster follows a Redis, the meta shard reserves all writes for the
-//! importer's token (P31). The node copies the token to its facts, and `dispatch.rs` refuses the
-//! writes of other connections.
+//! **Inwards.** While the cluster follows a Redis, the meta shard reserves the writes of all keys,
+//! or of a selection, for the importer's token (P31). The node copies both to its facts, and
+//! [`refusal_of_import`] keeps each connection to its side.
 
+use flotilla_kv::Args;
 use flotilla_kv::command::{Combine, Flag, Merge, ReplicaVerb, Route, Spec, entry_of};
+use flotilla_kv::following::{KEYS_READ_ONLY, READ_ONLY};
+use flotilla_kv::index_catalog::NamedIndex;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_coordinator::Commands;
@@ -129,22 +132,66 @@ impl Clients {
     /// Unblocks the clients that wait to pop, since an import has begun: they would take imported
     /// elements. Redis unblocks its clients likewise when it becomes a replica.
     pub fn on_import(&mut self, facts: &Facts, io: &mut Io, backend: &mut Backend<'_>) {
-        let pops = |it: &Caller| entry_of(it.client.args()).is_some_and(Spec::is_write);
+        let pops = |it: &Caller| {
+            let args = it.client.args();
+            let takes_imported =
+                |spec: &Spec| facts.imported.as_ref().is_none_or(|it| spec.reach(args, it).inside);
+            entry_of(args).is_some_and(|spec| spec.is_write() && takes_imported(spec))
+        };
         for conn in self.connections.ids_where(|it| it.blocked_id().is_some() && pops(it)) {
             self.interrupt_blocked(facts, io, backend, conn, UNBLOCKED.to_vec());
         }
     }
 }
 
+/// The error for a command that would change keys which are not its connection's to change. The
+/// cluster follows a server, or the connection is that of an importer.
+#[cold]
+pub(super) fn refusal_of_import(
+    facts: &Facts,
+    client: &Client,
+    spec: &Spec,
+) -> Option<&'static str> {
+    const NOT_SELECTED: &str = "ERR an importer may change only the keys that it has reserved";
+    let token = client.session().importer;
+    let is_importer = token == facts.importer;
+    match &facts.imported {
+        Some(selection) if is_importer => {
+            any_write(client, spec, |spec, args| spec.reach(args, selection).outside)
+                .then_some(NOT_SELECTED)
+        }
+        // Our own commands for the data shards would end the pause of expiry.
+        Some(selection) if token == 0 => any_write(client, spec, |spec, args| {
+            spec.is_own() || spec.reach(args, selection).inside
+        })
+        .then_some(KEYS_READ_ONLY),
+        _ => (!is_importer && changes_data(client, spec)).then_some(READ_ONLY),
+    }
+}
+
+/// Whether `FT.DROPINDEX … DD` of this index could delete keys of a running import.
+pub(crate) fn covers_imported_keys(facts: &Facts, index: &NamedIndex) -> bool {
+    let prefixes = index.definition.prefixes();
+    let of_indexes = facts.imported.as_ref().filter(|selection| selection.has_database(0));
+    of_indexes.is_some_and(|selection| prefixes.iter().any(|it| selection.may_have_under(it)))
+}
+
 /// Whether a command changes keys or functions, alone or as a transaction. A script gets its error
 /// at its first write.
 #[cold]
 pub(super) fn changes_data(client: &Client, spec: &Spec) -> bool {
+    any_write(client, spec, |_, _| true)
+}
+
+/// Whether a command, or one of its transaction, changes data and passes a test.
+fn any_write(client: &Client, spec: &Spec, test: impl Fn(&Spec, Args<'_>) -> bool) -> bool {
     // Our own commands for the meta shard stay allowed: one of them ends the reservation.
-    let changes = |spec: &Spec| spec.has(Flag::Write) && !(spec.is_own() && spec.is_of_meta());
-    if changes(spec) {
+    let changes = |spec: &Spec, args| {
+        spec.has(Flag::Write) && !(spec.is_own() && spec.is_of_meta()) && test(spec, args)
+    };
+    if changes(spec, client.args()) {
         return true;
     }
     let mut queued = client.queued().unwrap_or_default().iter();
-    spec.route == Route::Exec && queued.any(|queued| changes(queued.spec))
+    spec.route == Route::Exec && queued.any(|queued| changes(queued.spec, queued.args.as_args()))
 }

@@ -331,7 +331,7 @@ impl Planner {
     /// forbids such moves, and `usize::MAX` always allows them.
     fn balanced_nodes_max(&self, facts: &Facts, sharding: &Sharding) -> usize {
         // Moves of keys may wait for long, and for the very room that a replica's move frees.
-        let is_stuck = self.lacks_room || self.failures > DOUBLINGS_MAX || facts.importer > 0;
+        let is_stuck = self.lacks_room || self.failures > DOUBLINGS_MAX || facts.imports_all_keys();
         if sharding.is_auto && !sharding.is_settled() {
             return if is_stuck { usize::MAX } else { 0 };
         }
@@ -380,7 +380,7 @@ impl Planner {
             return Stage::Idle;
         }
         let obstacle_in = |shard: ShardId| match env.facts.members.placement(shard) {
-            _ if env.facts.importer > 0 => Some("the import to be cut over".to_owned()),
+            _ if env.facts.imports_all_keys() => Some("the import to be cut over".to_owned()),
             None => Some(format!("shard {shard} to be created, on as many live nodes as replicas")),
             Some(it) if it.goal.is_some() => {
                 Some(format!("a replica of shard {shard} to be copied"))

@@ -35,9 +35,10 @@
 
 mod hard_stop;
 
+use flotilla_kv::Args;
 use flotilla_kv::command::{Flag, Spec};
 use flotilla_kv::entry::Room;
-use flotilla_kv::execute::OUT_OF_MEMORY;
+use flotilla_kv::execute::{OUT_OF_MEMORY, quota_error};
 use flotilla_kv::rare::Limit;
 use flotilla_node_base::budget::overhead::Overhead;
 use flotilla_node_base::event::{DiskSpace, MemoryUse, Notice};
@@ -50,6 +51,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::cache::Cache;
+use crate::quotas::Quotas;
 use crate::replica::Replica;
 use crate::replicas::Replicas;
 
@@ -111,6 +113,10 @@ pub struct Growth {
     pub reported: Capacities,
     /// The shards that can't grow, each with the reason.
     pub short: SmallMap<ShardId, Shortage>,
+    /// The databases that have a quota.
+    pub quotas: Quotas,
+    /// Whether any shard or database can't grow.
+    pub has_shortage: bool,
     /// The room of a batch in a shard that is led here, bytes; `None` before a measurement.
     pub room_bytes: Option<u64>,
     /// Whether a peer is near its memory limit.
@@ -259,6 +265,7 @@ impl Growth {
             }
         }
         self.short = short;
+        self.note_shortages();
         let is_tight = |peer: &Peer| peer.capacities.memory != Capacity::Ample;
         self.has_tight_peer = io.peers.map.values().any(is_tight);
         let is_full = |peer: &Peer| report_of(peer, now).is_some_and(Capacities::has_full);
@@ -285,19 +292,40 @@ impl Growth {
         true
     }
 
-    /// Whether the command can grow the data while any shard can't grow. Only then can
-    /// [`Growth::refusal`] refuse the command.
-    #[inline]
-    pub fn may_refuse(&self, spec: &Spec) -> bool {
-        !self.short.is_empty() && spec.has(Flag::DenyOom)
+    /// Sums the shortages up, so that a write needs only one look while there is none.
+    pub(crate) fn note_shortages(&mut self) {
+        self.has_shortage = !self.short.is_empty() || !self.quotas.full().is_empty();
     }
 
-    /// The error for a command that can grow, if one of its shards can't.
-    pub fn refusal(&self, spec: &Spec, shards: impl Iterator<Item = ShardId>) -> Option<Vec<u8>> {
-        if !self.may_refuse(spec) {
+    /// Whether the command can grow the data while any shard can't grow, or grows a database that
+    /// is at its quota. Only then can [`Growth::refusal`] refuse the command.
+    #[inline]
+    pub fn may_refuse(&self, spec: &Spec, args: Args<'_>) -> bool {
+        self.has_shortage
+            && (spec.has(Flag::DenyOom) && !self.short.is_empty()
+                || self.full_database(spec, args).is_some())
+    }
+
+    /// The error for a command that can grow, if its database or one of its shards can't.
+    pub fn refusal(
+        &self,
+        spec: &Spec,
+        args: Args<'_>,
+        shards: impl Iterator<Item = ShardId>,
+    ) -> Option<Vec<u8>> {
+        if !self.may_refuse(spec, args) {
             return None;
         }
-        self.shortage_error(shards, false)
+        match self.full_database(spec, args) {
+            Some(database) => Some(format!("-{}\r\n", quota_error(database)).into_bytes()),
+            None => self.shortage_error(shards, false),
+        }
+    }
+
+    /// The database that a command would grow, if that database is at its quota.
+    #[cold]
+    fn full_database(&self, spec: &Spec, args: Args<'_>) -> Option<u8> {
+        spec.grown_database(args).filter(|database| self.quotas.full().contains(*database))
     }
 
     /// The error for growth, if one of these shards can't grow. `allows_oom` ignores full memory.

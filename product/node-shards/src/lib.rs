@@ -41,6 +41,7 @@ mod left_nodes;
 pub mod max_memory;
 pub mod primaries;
 pub mod progress;
+pub mod quotas;
 pub mod read_guard;
 pub mod read_index;
 pub mod readiness;

@@ -101,8 +101,9 @@ pub use flotilla_node_clients::stats::activity::Traffic;
 pub use flotilla_node_clients::stats::command_counts::CommandCount;
 pub use flotilla_node_clients::status::readers::ReaderStatus;
 pub use flotilla_node_clients::status::{
-    CacheDatabase, CacheStatus, HaltStatus, IndexBuildStatus, IoActivity, MoveStatus, NodeStatus,
-    Process, ReplicaStatus, SentinelStatus, ShardStatus, Status, TrackingStatus,
+    CacheDatabase, CacheStatus, DatabaseQuota, HaltStatus, IndexBuildStatus, IoActivity,
+    MoveStatus, NodeStatus, Process, ReplicaStatus, SentinelStatus, ShardStatus, Status,
+    TrackingStatus,
 };
 pub use flotilla_node_cluster::salvage;
 pub use flotilla_node_cluster::settings::{

@@ -419,6 +419,11 @@ impl Node {
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }
+            (Control::DatabaseSizes(report), Some(_)) => {
+                for (shard, sizes) in report {
+                    shards.growth.quotas.on_report(shard, sizes);
+                }
+            }
             (Control::Memory(report), Some(node)) => {
                 if let Some(peer) = io.peers.map.get_mut(&node) {
                     peer.memory_report = Some(report);

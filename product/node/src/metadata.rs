@@ -16,7 +16,6 @@
     )
 )]
 
-use flotilla_kv::Metadata;
 use flotilla_node_clients::Backend;
 use flotilla_node_clients::metadata::stored_metadata;
 use flotilla_raft::Time;
@@ -40,11 +39,12 @@ impl Node {
             self;
         let mut backend = Backend { shards, cluster, requests, coordinator, sharding };
         clients.apply_metadata(facts, io, &mut backend, now);
-        if let Some(importer) = stored_metadata(backend.shards).map(Metadata::importer)
-            && std::mem::replace(&mut facts.importer, importer) == 0
-            && importer > 0
-        {
-            clients.on_import(facts, io, &mut backend);
+        if let Some(metadata) = stored_metadata(backend.shards) {
+            facts.imported = metadata.imported().cloned();
+            let importer = metadata.importer();
+            if std::mem::replace(&mut facts.importer, importer) != importer && importer > 0 {
+                clients.on_import(facts, io, &mut backend);
+            }
         }
         self.follow_sharding();
         self.copy_settings();

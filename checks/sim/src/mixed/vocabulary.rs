@@ -30,7 +30,11 @@ const EXCLUDED: [(&str, &str); 12] = [
         "client|tracking flotilla|cache sentinel psync replconf sync",
         "clients of other kinds send and check these",
     ),
-    ("flotilla|expiry flotilla|importer flotilla|reserve", "they stop all other writers"),
+    (
+        "flotilla|expiry flotilla|importer flotilla|pausekeys flotilla|quota flotilla|reserve \
+         flotilla|reservekeys",
+        "they stop other writers",
+    ),
     (
         "quit reset flotilla|relay",
         "they end the session's login; sessions close their connections instead",

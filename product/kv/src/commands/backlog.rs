@@ -40,7 +40,7 @@ pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     // One command freezes the copy and writes the start point, so no write falls between them.
     if bytes_max > 0 {
         let terms = FeedTerms { id: mark, bytes_max, now_ms, owned };
-        call.state.keyspace.open_copy(terms, call.state.expiry_clock(now_ms));
+        call.state.keyspace.open_copy(terms, call.state.expiry_clock_of_copy(now_ms));
     }
     let index = call.state.keyspace.index();
     // Only a move of keys names an epoch.

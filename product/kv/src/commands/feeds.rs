@@ -25,7 +25,7 @@ const LOST: Failure = Failure::Text(
 /// `FLOTILLA feed_open id limit`: freezes the copy, and begins to record effects.
 pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let terms = terms_of(call)?;
-    call.state.keyspace.open_feed(terms, call.state.expiry_clock(terms.now_ms));
+    call.state.keyspace.open_feed(terms, call.state.expiry_clock_of_copy(terms.now_ms));
     encode::ok(out);
     Ok(())
 }

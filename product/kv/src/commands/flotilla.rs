@@ -236,6 +236,27 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         ..READ
     },
     Spec {
+        name: "flotilla|pausekeys",
+        arity: -3,
+        summary: "Pauses the expiry and eviction of some keys, until `FLOTILLA EXPIRY RESUME`.",
+        syntax: "database|* [pattern ...]",
+        level: 6,
+        difference: "Not in Redis.",
+        run: Run::Write(metadata::pause_keys),
+        route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|quota",
+        arity: 4,
+        summary: "Sets the quota of a database, like `flotilla set quota`; 0 removes it.",
+        syntax: "database bytes",
+        level: 6,
+        difference: "Not in Redis.",
+        run: Run::Write(metadata::change_quota),
+        ..TRANSACTION
+    },
+    Spec {
         name: "flotilla|relay",
         arity: 3,
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
@@ -258,6 +279,16 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         level: 2,
         difference: "Not in Redis.",
         run: Run::Write(metadata::reserve),
+        ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|reservekeys",
+        arity: -4,
+        summary: "Reserves the writes of some keys for the importer with this token.",
+        syntax: "token database|* [pattern ...]",
+        level: 6,
+        difference: "Not in Redis.",
+        run: Run::Write(metadata::reserve_keys),
         ..TRANSACTION
     },
     Spec {

@@ -1,8 +1,8 @@
 //! The internal commands that change the cluster's [metadata](crate::metadata): users, functions,
 //! loaded scripts and settings.
 //!
-//! Every replica of the meta shard runs these functions from its log; only `EXPIRY` goes to the
-//! data shards. The rows are in `flotilla.rs` and `internal.rs`.
+//! Every replica of the meta shard runs these functions from its log; only `EXPIRY` and `PAUSEKEYS`
+//! go to the data shards. The rows are in `flotilla.rs` and `internal.rs`.
 //!
 //! Each kind of records has a version, which rises with every change. A node computes a change from
 //! its own copy of the records, which may lag. So `DOCUMENTS` and `store_sharding` are
@@ -12,14 +12,19 @@
 use flotilla_resp::encode;
 
 use crate::args::Args;
-use crate::cache_settings::{POLICY, Policy, database_in, number_in};
+use crate::cache_settings::{POLICY, Policy, QUOTA, database_in, number_in};
 use crate::execute::{Failure, WriteCall};
-use crate::following::{IMPORTER, PAUSED};
-use crate::metadata::{Kind, MetadataChange, MetadataKind, SHARDING_BYTES_MAX};
+use crate::following::{IMPORTED, IMPORTER, PAUSED};
+use crate::metadata::{MetadataChange, MetadataKind, SHARDING_BYTES_MAX};
 use crate::moves::SHARDING;
+use crate::selection::Selection;
 
 /// The index of the argument after `FLOTILLA DOCUMENTS kind version`.
 const FIRST_CHANGE_AT: usize = 4;
+
+const NO_DATABASE: Failure = Failure::Text(b"ERR DB index is out of range");
+const NO_SELECTION: Failure =
+    Failure::Text(b"ERR name a database or *, and at most 64 patterns of at most 1 KiB");
 
 /// `FLOTILLA DOCUMENTS kind version|* [SET name value | DELETE name | CLEAR ...]`: applies all
 /// changes or none, and replies with the new version. `*` matches any version.
@@ -43,7 +48,6 @@ pub(crate) fn change(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
 
 /// `FLOTILLA CACHE POLICY name | DATABASE number bytes`; with 0 bytes the database is no cache.
 pub(crate) fn change_cache(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    const NO_DATABASE: Failure = Failure::Text(b"ERR DB index is out of range");
     const NO_BUDGET: Failure = Failure::Text(b"ERR the budget is a number of bytes, or 0 for none");
     let words: Vec<&[u8]> = call.args().iter().skip(2).collect();
     let (name, value) = match words[..] {
@@ -61,11 +65,52 @@ pub(crate) fn change_cache(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Resul
     change_setting(call, &name, value.as_ref().map(String::as_bytes), out)
 }
 
-/// `FLOTILLA RESERVE token`: lets only the connections of the importer with this token write. The
-/// token 0 ends the reservation.
+/// `FLOTILLA QUOTA database bytes`; with 0 bytes the database has no quota.
+pub(crate) fn change_quota(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    const NO_QUOTA: Failure = Failure::Text(b"ERR the quota is a number of bytes, or 0 for none");
+    let database = database_in(call.arg(2)).ok_or(NO_DATABASE)?;
+    let bytes = number_in(call.arg(3)).ok_or(NO_QUOTA)?;
+    let name = [QUOTA, database.to_string().as_bytes()].concat();
+    change_setting(call, &name, (bytes > 0).then_some(bytes.to_string().as_bytes()), out)
+}
+
+/// `FLOTILLA RESERVE token`: lets only the connections of the importer with this token write the
+/// keys of the present reservation, or else all keys. The token 0 ends the reservation.
 pub(crate) fn reserve(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let token = number_in(call.arg(2)).ok_or(Failure::Syntax)?;
-    change_setting(call, IMPORTER, (token > 0).then_some(token.to_string().as_bytes()), out)
+    if token > 0 {
+        return change_setting(call, IMPORTER, Some(token.to_string().as_bytes()), out);
+    }
+    let end = [IMPORTER, IMPORTED].map(MetadataChange::Delete);
+    call.state.metadata.get_or_insert_default().change_settings(&end);
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA RESERVEKEYS token database|* [pattern …]`: like `RESERVE`, for these keys. Fails
+/// while other keys are reserved, since their importer would lose them unnoticed.
+pub(crate) fn reserve_keys(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    const TAKEN: Failure = Failure::Text(
+        b"ERR the cluster follows a server for other keys: run `flotilla import --cut-over` first",
+    );
+    let token = number_in(call.arg(2)).filter(|token| *token > 0).ok_or(Failure::Syntax)?;
+    let selection = Selection::from_words(call.args.iter().skip(3)).ok_or(NO_SELECTION)?;
+    let metadata = call.state.metadata.get_or_insert_default();
+    let is_same = metadata.imported().map_or(selection.is_all(), |it| **it == selection);
+    if metadata.importer() > 0 && !is_same {
+        return Err(TAKEN);
+    }
+    metadata.set_for(&selection, IMPORTER, token.to_string().as_bytes());
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA PAUSEKEYS database|* [pattern …]`: like `EXPIRY PAUSE`, for these keys.
+pub(crate) fn pause_keys(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let selection = Selection::from_words(call.args.iter().skip(2)).ok_or(NO_SELECTION)?;
+    call.state.metadata.get_or_insert_default().set_for(&selection, PAUSED, b"");
+    encode::ok(out);
+    Ok(())
 }
 
 /// `FLOTILLA store_sharding version sharding`: replaces the placement of keys, if the stored one
@@ -113,10 +158,7 @@ fn change_setting(
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
     let change = value.map_or(MetadataChange::Delete(name), |it| MetadataChange::Set(name, it));
-    // All names are short. The only long value is the placement of keys, which `store_sharding`
-    // limits to half of the room for settings.
-    let changed = call.state.metadata.get_or_insert_default().change(Kind::SETTINGS, &[change]);
-    changed.expect("all settings together are within the limits");
+    call.state.metadata.get_or_insert_default().change_settings(&[change]);
     encode::ok(out);
     Ok(())
 }

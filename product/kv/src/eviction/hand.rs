@@ -67,6 +67,7 @@ impl Hand {
         let lens = of.databases.iter().map(|database| keyspace.database_len(database));
         let keys: u64 =
             lens.map(|(all, expiring)| if of.is_volatile { expiring } else { all }).sum();
+        let imported = machine.state.imported();
         let mut victims = Vec::new();
         let mut bytes = 0;
         let mut visits = 0;
@@ -76,6 +77,10 @@ impl Hand {
                 visits += 1;
                 // The entry would spare this key.
                 if machine.is_locked(it.key) {
+                    return;
+                }
+                // Only the followed server evicts an importer's keys (P31).
+                if imported.is_some_and(|selection| it.is_reserved_by(selection)) {
                     return;
                 }
                 let rank = self.rank(machine, of.order, &it);

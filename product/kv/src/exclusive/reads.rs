@@ -17,7 +17,7 @@
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
-use super::{pause_expiry, scope_of};
+use super::scope_of;
 use crate::args::{Args, ArgsBuf};
 use crate::entry::Chunk;
 use crate::execute::lending::LentValue;
@@ -27,6 +27,7 @@ use crate::internal::Internal;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, Entry};
 use crate::metadata::Metadata;
 use crate::scope::Scope;
+use crate::selection::Selection;
 use crate::state::ShardView;
 use crate::transactions::{TransactionId, number};
 use crate::values::hash::first_expiry_ms;
@@ -91,11 +92,10 @@ pub(crate) fn read_locked(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let body = match LockedRead::ALL.get(kind as usize).ok_or(MALFORMED)? {
         LockedRead::Time => {
             let time_ms = latest_call_time_ms(call, group, held.context.now_ms, present_ms);
-            [&call.wall_ms(time_ms).to_le_bytes()[..], &[is_paused(call).into()]].concat()
-        }
-        // While the shard follows a Redis, only that server removes keys (P31).
-        LockedRead::Values if is_paused(call) => {
-            values(&ReadCall { scope: &Scope { now_ms: BEFORE_ANY_EXPIRY_MS, ..scope }, ..*call })?
+            let is_paused = call.metadata.is_some_and(Metadata::pauses_expiry);
+            let words = call.metadata.and_then(Metadata::imported).map(|it| it.words());
+            let selection = words.as_ref().map_or_default(|it| it.as_args().bytes());
+            [&call.wall_ms(time_ms).to_le_bytes()[..], selection, &[is_paused.into()]].concat()
         }
         LockedRead::Values => values(call)?,
         LockedRead::Listing => listing(call)?,
@@ -116,16 +116,17 @@ fn latest_call_time_ms(call: &ReadCall<'_>, group: &[u8], locked_ms: u64, presen
     present_ms
 }
 
-fn is_paused(call: &ReadCall<'_>) -> bool {
-    call.metadata.is_some_and(Metadata::pauses_expiry)
-}
-
 /// The records of the requested keys. A large value is *withheld*: its record has only the size.
 fn values(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
     let bytes_max = number(call.args, REST_AT).ok_or(MALFORMED)?;
     let mut records = Vec::new();
+    let paused = Scope { now_ms: BEFORE_ANY_EXPIRY_MS, ..*call.scope };
     for key in call.args.iter().skip(REST_AT + 1) {
-        let table = call.keyspace.table(slot_of(key), call.args.database());
+        let database = call.args.database();
+        // While the shard follows a Redis, only that server removes its keys (P31).
+        let is_paused = call.metadata.is_some_and(|it| it.pauses_expiry_of(database, key));
+        let call = &ReadCall { scope: if is_paused { &paused } else { call.scope }, ..*call };
+        let table = call.keyspace.table(slot_of(key), database);
         let entry = call.keyspace.find(table, key, call.now_ms());
         let bytes = entry.map_or(0, |entry| entry.value.bytes());
         if bytes > bytes_max && entry.is_some_and(|entry| outlives_call(call, entry)) {
@@ -165,8 +166,8 @@ fn dry_run(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
 
     let mut state = call.empty_state();
     state.set_random_seed(call.seed);
-    if is_paused(call) {
-        pause_expiry(&mut state);
+    if call.metadata.is_some_and(|it| it.pauses_expiry_of(database, key)) {
+        state.metadata = Some(Box::new(Metadata::pausing(&Selection::default())));
     }
     // The call may have renamed the key, and its commands use the new name.
     let copy_name = call.args.get(REST_AT + 1).ok_or(MALFORMED)?;

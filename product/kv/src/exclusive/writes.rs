@@ -136,7 +136,8 @@ impl LockedKeys<'_> {
     /// A local key with its value and expiry, encoded as a [`LentValue`].
     fn serialize(&self, state: &ShardState, key: &Key) -> Result<Vec<u8>, CallError> {
         let lend = lending::request(key.database, u64::MAX, [&key.name[..]].into_iter());
-        let scope = scope_of(lend.as_args(), state.expiry_clock(self.now_ms));
+        let scope =
+            scope_of(lend.as_args(), state.expiry_clock_of(key.database, &key.name, self.now_ms));
         let mut reply = Vec::new();
         state.view().read(&scope, lend.as_args(), &mut reply);
         match Loan::read(&reply) {

@@ -266,7 +266,8 @@ impl WriteCall<'_> {
         let ms = if unit.is_milliseconds() { number } else { number.checked_mul(1000)? };
         let Scope { now_ms, ttl_clock_ms, .. } = *self.scope;
         // While expiry is paused, `now_ms` is a time at which nothing has expired, not the present.
-        let now_ms = if self.state.pauses_expiry() { ttl_clock_ms } else { now_ms };
+        let is_paused = self.state.pauses_expiry_for(self.spec, self.args);
+        let now_ms = if is_paused { ttl_clock_ms } else { now_ms };
         let from_ms = if unit.is_relative() { now_ms } else { self.state.keyspace.ahead_ms };
         ms.checked_add(i64::try_from(from_ms).ok()?)
     }

@@ -28,18 +28,25 @@ use super::{DATABASES, Keyspace, TableId};
 
 /// A set of databases, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct DatabaseSet(u16);
+pub struct DatabaseSet(pub(crate) u16);
 
 const _: () = assert!(DATABASES as u32 <= u16::BITS, "a set has a bit for each database");
 
 impl DatabaseSet {
     pub(crate) const ALL: Self = Self(u16::MAX);
 
-    pub(crate) fn contains(self, database: u8) -> bool {
+    /// Whether the set has a database.
+    pub fn contains(self, database: u8) -> bool {
         self.0 & 1 << database != 0
     }
 
-    pub(crate) fn iter(self) -> impl Iterator<Item = u8> {
+    /// Whether the set has no database.
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// The databases, ascending.
+    pub fn iter(self) -> impl Iterator<Item = u8> {
         (0..DATABASES).filter(move |database| self.contains(*database))
     }
 }
@@ -223,6 +230,16 @@ impl Keyspace {
     /// The memory of all keys, values and expiries, bytes.
     pub(crate) fn memory(&self) -> u64 {
         self.totals.memory()
+    }
+
+    /// Allocates a table, if it does not exist.
+    pub(crate) fn allocate(&mut self, at: TableId) {
+        self.slots.obtain(at);
+    }
+
+    /// The memory of the allocated tables themselves, which [`Self::memory`] leaves out.
+    pub(crate) fn table_bytes(&self) -> u64 {
+        (self.slots.existing().count() * size_of::<SlotTable>()) as u64
     }
 
     /// The totals of a database, by its clients' number.

@@ -104,19 +104,24 @@ impl Keyspace {
                 return purged;
             }
             let (key, expired) = self.change(at, |mut change| change.remove_earliest(now_ms));
-            self.expired += u64::from(expired == Expired::Key);
-            if expired == Expired::SomeFields {
-                self.purge_fields(at, &key, now_ms);
-            } else {
-                self.feed_removal(at, &key);
-            }
-            if self.has_listeners() {
-                for &event in expired.events() {
-                    self.emit_event(at, &key, event);
-                }
-            }
+            self.finish_purge(at, &key, expired, now_ms);
         }
         at_most
+    }
+
+    /// Removes the expired fields of a hash, or else reports the removal of its whole key.
+    pub(super) fn finish_purge(&mut self, at: TableId, key: &[u8], expired: Expired, now_ms: u64) {
+        self.expired += u64::from(expired == Expired::Key);
+        if expired == Expired::SomeFields {
+            self.purge_fields(at, key, now_ms);
+        } else {
+            self.feed_removal(at, key);
+        }
+        if self.has_listeners() {
+            for &event in expired.events() {
+                self.emit_event(at, key, event);
+            }
+        }
     }
 
     /// Removes the earliest expired fields of a hash, at most `FIELDS_PER_PURGE`.

@@ -21,6 +21,7 @@ use flotilla_shard::Slot;
 use super::item::ItemView;
 use super::slot_table::{EXPIRY_COST_BYTES, KEYS_PER_TABLE, digest_of, memory_of};
 use super::{DatabaseSet, Keyspace, LockedKey, TableId};
+use crate::selection::Selection;
 
 /// A sample of expiring keys ends after this many keys or tables.
 const SAMPLED: u64 = 128;
@@ -46,6 +47,11 @@ pub(crate) struct Candidate<'a> {
 impl Candidate<'_> {
     pub(crate) fn expires_at_ms(&self) -> Option<u64> {
         self.item.expires_at_ms()
+    }
+
+    /// Whether the key belongs to the importer of a selection.
+    pub(crate) fn is_reserved_by(&self, selection: &Selection) -> bool {
+        selection.reserves(self.database, self.item.key())
     }
 
     /// The bytes that the key's eviction frees.

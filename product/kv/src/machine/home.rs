@@ -367,8 +367,8 @@ impl Execution<'_> {
         // The call has committed, even if this shard's leader does not know its level yet.
         self.state.context.level = self.state.context.level.max(Gate::HomeCalls.level());
         let mut are_stored = true;
-        let clock_ms = self.state.expiry_clock(now_ms);
         for value in LentValue::all(dump) {
+            let clock_ms = self.state.expiry_clock_of(value.database, value.key, now_ms);
             let at = self.table_of(value);
             let is_stored = value.store(self.state, now_ms);
             // The call has written this key, so its watches must break, also if the key was absent
@@ -384,7 +384,7 @@ impl Execution<'_> {
 
     /// Whether a stored lent value has expired by this shard's clock.
     fn has_expired(&self, value: LentValue<'_>) -> bool {
-        let clock_ms = self.state.expiry_clock(self.clock_ms);
+        let clock_ms = self.state.expiry_clock_of(value.database, value.key, self.clock_ms);
         let found = self.state.keyspace.find(self.table_of(value), value.key, clock_ms);
         value.exists() && found.is_none()
     }

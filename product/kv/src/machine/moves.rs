@@ -166,9 +166,9 @@ impl Execution<'_> {
         // `hold` and `adopt` stand behind the `HOLD` or `RUN` of their transaction.
         let first = group[0].args;
         let args = group[group.len() - 1].args;
-        // An importer pauses expiry only in the shards that have keys, so no keys may move
-        // meanwhile.
-        let is_current = self.moves.named_by(args).is_some() && !self.state.pauses_expiry();
+        // An importer pauses expiry only in the shards that have keys. The pause of a selection
+        // travels with the pages of a move, and that of all keys does not.
+        let is_current = self.moves.named_by(args).is_some() && !self.state.pauses_all_expiry();
         let is_verified = self.moves.incoming.as_ref().is_some_and(Incoming::is_verified);
         // Once recovery has aborted the switch, the sender may have unlocked, and kept its keys.
         let is_open =
@@ -224,7 +224,10 @@ impl Execution<'_> {
         keyspace.end_sending(&self.ownership.owned);
         keyspace.note_move();
         match self.moves.incoming.take() {
-            Some(incoming) => incoming.commit_into(keyspace, self.clock_ms),
+            Some(mut incoming) => {
+                self.state.metadata = incoming.take_pause();
+                incoming.commit_into(keyspace, self.clock_ms);
+            }
             None => keyspace.release(&keys),
         }
         self.moves.committed = Some(keys.planned);

@@ -224,12 +224,6 @@ impl Execution<'_> {
         only_deletes: bool,
         sink: &mut AnswerSink<'_>,
     ) {
-        // While expiry is paused, the commit finds the expired keys too.
-        let now_ms = if Gate::PausedDeletes.is_open(self.state.context.level) {
-            self.state.expiry_clock(self.clock_ms)
-        } else {
-            self.clock_ms
-        };
         // Nothing is removed yet, so a key that the group names twice must be counted once.
         let mut deleted = BTreeSet::new();
         for (number, command) in group.iter().enumerate() {
@@ -243,6 +237,12 @@ impl Execution<'_> {
             if is_deletion {
                 for key in command.args.iter().skip(1) {
                     let at = self.state.keyspace.table(Slot(command.slot), command.args.database());
+                    // While expiry is paused, the commit finds the expired keys too.
+                    let now_ms = if Gate::PausedDeletes.is_open(self.state.context.level) {
+                        self.state.expiry_clock_of(command.args.database(), key, self.clock_ms)
+                    } else {
+                        self.clock_ms
+                    };
                     let exists = self.state.keyspace.find(at, key, now_ms).is_some();
                     count += i64::from(exists && deleted.insert((at, key)));
                 }

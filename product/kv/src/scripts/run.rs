@@ -34,7 +34,8 @@ use crate::command::{
     Combine, Family, Flag, PartReply, Rejected, Role, Spec, entry_of, find, resolve, split,
 };
 use crate::commands::generic::sort;
-use crate::execute::{NEEDS_MEMORY, OUT_OF_MEMORY, take_work, with_limit};
+use crate::execute::{NEEDS_MEMORY, OUT_OF_MEMORY, quota_error, take_work, with_limit};
+use crate::following::KEYS_READ_ONLY;
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::level::Gate;
 use crate::level::set_level;
@@ -578,6 +579,9 @@ impl<'a, 'b> Runner<'a, 'b> {
         if is_read_only && spec.is_write() {
             return Some("ERR Write commands are not allowed from read-only scripts.".to_owned());
         }
+        if self.host.state.imported().is_some_and(|it| spec.reach(args, it).inside) {
+            return Some(KEYS_READ_ONLY.to_owned());
+        }
         let lacks_memory = self.host.state.context.is_out_of_memory && !self.setting.allows_oom;
         let of_shard = lacks_memory.then_some(OUT_OF_MEMORY);
         // As in Redis, a script that has written goes on, since stopping would leave half of it.
@@ -589,6 +593,13 @@ impl<'a, 'b> Runner<'a, 'b> {
         };
         if let Some(text) = growth_error.filter(refuses) {
             return Some(text.to_owned());
+        }
+        let full = self.setting.full_databases;
+        if !full.is_empty()
+            && !self.has_written
+            && let Some(database) = spec.grown_database(args).filter(|it| full.contains(*it))
+        {
+            return Some(quota_error(database));
         }
         let checked_levels = self.host.level + 1..Gate::Redis8Options.level() + 1;
         if spec.argument_error.is_some() && checked_levels.contains(&spec.level_of(args)) {

@@ -19,6 +19,7 @@
 //! | `U` | the SHA-1 of the permissions | the permissions; empty if the shard has cached them |
 //! | `L` | empty | a lower limit for a long script, or for its run before a trial, 8 bytes |
 //! | `G` | empty | the error for commands that add data; with the code `READONLY`, for all writes |
+//! | `Q` | empty | from level 6 on: the databases at their quotas, a bit each in 2 bytes |
 //! | `C`, `S`, `P` | a channel, shard channel or pattern | its subscribers, 8 bytes |
 //! | `A` | a node-local command | the node's reply |
 //!
@@ -32,6 +33,7 @@ use super::call::HOW_AT;
 use super::{CallReport, UNTRIED_INSTRUCTIONS_MAX};
 use crate::args::{Args, ArgsBuf};
 pub use crate::command::SubscriptionKind;
+use crate::keyspace::DatabaseSet;
 use crate::level::Gate;
 use crate::parse::Glob;
 
@@ -67,6 +69,8 @@ pub struct ScriptSetting<'a> {
     pub permissions: Option<Named<'a>>,
     /// The error for a command that can add data, unless the script has written already.
     pub growth_error: Option<&'a str>,
+    /// The databases to which no command may add data, with the same exception.
+    pub full_databases: DatabaseSet,
     /// All subscriptions that the node knows, if the call names them.
     pub subscriptions: Option<Vec<Subscription<'a>>>,
     /// Node-local commands, each with the node's RESP3 reply. `PUBLISH` stands without its message.
@@ -156,6 +160,9 @@ impl<'a> ScriptSetting<'a> {
             }
             b"L" => self.instructions_max = value.try_into().ok().map(u64::from_le_bytes),
             b"G" => self.growth_error = str::from_utf8(value).ok(),
+            b"Q" => {
+                self.full_databases = DatabaseSet(value.try_into().map_or(0, u16::from_le_bytes))
+            }
             b"A" => self.answers.extend(Args::parse(name).map(|question| (question, value))),
             _ => {
                 if let Some(&(kind, _)) = KINDS.iter().find(|(_, known)| *known == tag)
@@ -198,6 +205,9 @@ impl<'a> ScriptSetting<'a> {
         }
         if let Some(error) = self.growth_error {
             put([b"G", b"", error.as_bytes()]);
+        }
+        if !self.full_databases.is_empty() {
+            put([b"Q", b"", &self.full_databases.0.to_le_bytes()]);
         }
         for Subscription { kind, name, subscribers } in self.subscriptions.iter().flatten() {
             put([KINDS[*kind as usize].1, name, &subscribers.to_le_bytes()]);
@@ -260,6 +270,7 @@ mod tests {
             instructions_max: Some(9),
             permissions: Some(Named::new(b"rules")),
             growth_error: Some("OOM"),
+            full_databases: [1, 15].into_iter().collect(),
             subscriptions: Some(KINDS.map(subscription).into()),
             answers: vec![(question.as_args(), b"+up\r\n")],
         };

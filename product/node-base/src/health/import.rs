@@ -70,8 +70,8 @@ impl ImportWatch {
                 format!("has not confirmed the data for {time}, so the data may be stale")
             };
             format!(
-                "{state}, and the cluster is read-only; read the importer's output, start it again \
-                 if it has ended, or run `flotilla import --cut-over --force`"
+                "{state}, and the import's keys are read-only; read the importer's output, start \
+                 it again if it has ended, or run `flotilla import --cut-over --force`"
             )
         } else if marker.lag_ms > LAG_MS_MAX {
             format!("is up to {} s behind its source", marker.lag_ms / 1_000)

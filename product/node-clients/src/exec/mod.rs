@@ -258,7 +258,7 @@ impl ExecPlanner<'_> {
             Plan::Reply(reply) => return Ok(Member::Answered(reply)),
             Plan::Requests(requests, combine) => (requests, combine),
         };
-        may_grow(self.shards, spec, requests.iter().map(|request| request.shard))?;
+        may_grow(self.shards, spec, args, requests.iter().map(|request| request.shard))?;
         // A later script of the transaction must see this change of the scripts or functions.
         if spec.is_of_meta() {
             if later.iter().any(|later| is_script(later.spec)) {
@@ -394,13 +394,14 @@ fn may_scan_all_shards(facts: &Facts, client: &Client) -> bool {
         && client.queued().unwrap_or_default().iter().all(fits)
 }
 
-/// Rejects a transaction if a command could grow a shard that has no space.
+/// Rejects a transaction if a command could grow a shard or a database that has no space.
 fn may_grow(
     shards: &Shards,
     spec: &Spec,
+    args: flotilla_kv::Args<'_>,
     concerned: impl Iterator<Item = ShardId>,
 ) -> Result<(), Vec<u8>> {
-    match shards.growth.refusal(spec, concerned) {
+    match shards.growth.refusal(spec, args, concerned) {
         Some(refusal) => Err([ABORTED, error_text(&refusal)].concat()),
         None => Ok(()),
     }

@@ -62,7 +62,7 @@ pub(super) fn plan_run(
         let key = args.get(1).unwrap_or_default();
         let slot = slot_of(key);
         let shard = map.owner_in(slot, key).ok_or(NOT_SERVED)?;
-        may_grow(shards, spec, [shard].into_iter())?;
+        may_grow(shards, spec, args, [shard].into_iter())?;
         let part = *part_of.get_or_insert(shard, || {
             compounds.push((shard, slot.0, compound::begin(is_write, args.database())));
             (compounds.len() - 1) as u16

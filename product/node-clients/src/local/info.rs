@@ -21,7 +21,7 @@ use super::session::REDIS_VERSION;
 use crate::connection::Client;
 use crate::redis_replicas::RedisReplicaStatus;
 use crate::stats::command_counts::CommandCount;
-use crate::status::{CacheDatabase, ReplicaStatus, Status};
+use crate::status::{CacheDatabase, DatabaseQuota, ReplicaStatus, Status};
 
 /// A section's argument name, heading and writer function.
 type Section = (&'static str, &'static str, fn(&Inputs<'_>, &mut Lines));
@@ -191,6 +191,9 @@ fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("lazyfree_pending_objects", inputs.status.cache.freeing);
     for CacheDatabase { database, budget, bytes } in &inputs.status.cache.databases {
         lines.field(&format!("cache_db{database}"), format_args!("budget={budget},bytes={bytes}"));
+    }
+    for DatabaseQuota { database, quota, bytes } in &inputs.status.cache.quotas {
+        lines.field(&format!("quota_db{database}"), format_args!("quota={quota},bytes={bytes}"));
     }
 }
 

@@ -14,6 +14,7 @@ use flotilla_access::User;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::Publication;
 use flotilla_kv::following::READ_ONLY;
+use flotilla_kv::keyspace::DatabaseSet;
 use flotilla_kv::publications::publish;
 use flotilla_kv::scripts::Message;
 use flotilla_kv::scripts::{
@@ -66,6 +67,7 @@ pub(super) struct CallEnvironment<'a> {
     report: CallReport,
     /// The error that the script's commands get if they add data.
     growth_error: Option<String>,
+    full_databases: DatabaseSet,
     allows_oom: bool,
     /// All known subscriptions; `None` if they are too many for the call.
     subscriptions: Option<Vec<Subscription<'a>>>,
@@ -102,7 +104,8 @@ impl<'a> NodeView<'a> {
     /// The error for a script's commands that add data, if one of these shards has no room; or for
     /// all its writes, if these are reserved or lack replicas.
     pub(super) fn growth_error(&self, concerned: &[ShardId], flags: Flags) -> Option<String> {
-        if self.facts.importer > 0 {
+        // During an import of some keys, the shard refuses a script's writes of those.
+        if self.facts.imports_all_keys() {
             return Some(READ_ONLY.to_owned());
         }
         if self.shards.lacks_replicas {
@@ -112,6 +115,11 @@ impl<'a> NodeView<'a> {
         let reply =
             self.shards.growth.shortage_error(concerned.iter().copied(), flags.allow_oom)?;
         Some(String::from_utf8_lossy(error_text(&reply)).trim_end().to_owned())
+    }
+
+    /// The databases to which a script with these flags may add no data.
+    pub(super) fn full_databases(&self, flags: Flags) -> DatabaseSet {
+        if flags.allow_oom { DatabaseSet::default() } else { self.shards.growth.quotas.full() }
     }
 
     /// The receivers of the keys and arguments of a call, which may name its channels.
@@ -159,7 +167,16 @@ impl<'a> CallEnvironment<'a> {
         let flags = flags.unwrap_or_default();
         let growth_error = view.growth_error(concerned, flags);
         let allows_oom = flags.allow_oom;
-        Self { view, report: view.report, growth_error, allows_oom, subscriptions, receivers }
+        let full_databases = view.full_databases(flags);
+        Self {
+            view,
+            report: view.report,
+            growth_error,
+            full_databases,
+            allows_oom,
+            subscriptions,
+            receivers,
+        }
     }
 
     /// Makes the script report its commands, and so its keys, if a sample is due. The node finds
@@ -187,6 +204,7 @@ impl<'a> CallEnvironment<'a> {
         setting.instructions_max = self.view.instructions_max;
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();
+        setting.full_databases = self.full_databases;
         setting.allows_oom = self.allows_oom;
         setting.subscriptions.clone_from(&self.subscriptions);
         for (command, reply) in replies.iter().chain(&self.receivers) {

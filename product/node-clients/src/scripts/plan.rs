@@ -16,6 +16,7 @@
 use flotilla_access::User;
 use flotilla_kv::command::{Route, Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::quota_error;
 use flotilla_kv::functions::metadata_after;
 use flotilla_kv::scripts::{CallView, CallWords, Named};
 use flotilla_kv::{Args, ArgsBuf, Metadata};
@@ -328,7 +329,9 @@ fn check_flags(
     if flags.no_writes {
         return Ok(());
     }
-    match view.growth_error(concerned, flags) {
+    let database = client.args().database();
+    let of_quota = || view.full_databases(flags).contains(database).then(|| quota_error(database));
+    match view.growth_error(concerned, flags).or_else(of_quota) {
         Some(error) => Err(ScriptError::refused(&error)),
         None => Ok(()),
     }

@@ -211,6 +211,9 @@ pub struct CacheStatus {
     pub policy: Option<String>,
     /// The databases that are caches.
     pub databases: Vec<CacheDatabase>,
+    /// The databases that have a quota.
+    #[serde(default)]
+    pub quotas: Vec<DatabaseQuota>,
     /// The memory of the keys in the reporting node's replicas that may be evicted, bytes.
     pub evictable_bytes: u64,
     /// The memory of that node's buffers, which eviction does not count, bytes.
@@ -234,6 +237,17 @@ pub struct CacheDatabase {
     /// The budget over all shards, bytes.
     pub budget: u64,
     /// The memory of its keys in the reporting node's replicas, bytes.
+    pub bytes: u64,
+}
+
+/// A database with a quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseQuota {
+    /// The database's number.
+    pub database: u8,
+    /// The quota over all shards, bytes.
+    pub quota: u64,
+    /// The memory of one copy of its keys and search indexes in all shards, bytes.
     pub bytes: u64,
 }
 

@@ -33,8 +33,8 @@ use flotilla_shard::{META, MemberState, NodeId, Placement, ShardId, SlotMap};
 
 use crate::Clients;
 use crate::status::{
-    CacheDatabase, CacheStatus, HaltStatus, IndexBuildStatus, MoveStatus, NodeStatus,
-    ReplicaStatus, ShardStatus, Status,
+    CacheDatabase, CacheStatus, DatabaseQuota, HaltStatus, IndexBuildStatus, MoveStatus,
+    NodeStatus, ReplicaStatus, ShardStatus, Status,
 };
 
 /// The default offset of a node's cluster port from its plain port.
@@ -147,7 +147,10 @@ impl Overview<'_> {
             let bytes = machines.map(|machine| machine.database_memory(database)).sum();
             CacheDatabase { database, budget, bytes }
         };
+        let quotas = self.shards.growth.quotas.all();
+        let of_quota = |(database, quota, bytes)| DatabaseQuota { database, quota, bytes };
         CacheStatus {
+            quotas: quotas.map(of_quota).collect(),
             evictable_bytes: self.shards.cache.evictable_bytes(),
             uncounted_bytes: self.facts.budget.used.total(),
             freeing: self.shards.replicas.shards_of(|it| it.has(Flags::GARBAGE)).len() as u64,

@@ -109,6 +109,7 @@ impl<'a, 'b> Executor<'a, 'b> {
         let environment = execution.environment;
         let mut state = ShardState::new(environment.hash_seed);
         state.set_random_seed(environment.seed);
+        locked.prepare(&mut state);
         state.set_level(environment.level);
         state.limit_memory(environment.memory_bytes);
         state.advance_script_clock(environment.after_micros);

@@ -81,6 +81,15 @@ impl Shards {
         }
     }
 
+    /// Compares the databases with their quotas, at the end of each turn.
+    #[inline]
+    pub(super) fn follow_quotas(&mut self, facts: &Facts, io: &mut Io) {
+        if self.growth.quotas.exist() {
+            self.growth.quotas.update(facts, io, &self.replicas, facts.last_now.time);
+            self.growth.note_shortages();
+        }
+    }
+
     /// Tells the leaders of this node's spare memory, and of the shard that may take it.
     #[inline(never)]
     fn report_memory(&self, facts: &Facts, io: &mut Io) {
@@ -123,6 +132,9 @@ impl Shards {
         settings: CacheSettings,
         current_until: Time,
     ) {
+        self.growth.quotas.set_limits(&settings.quotas);
+        self.follow_quotas(facts, io);
+        self.growth.note_shortages();
         let has_changed = self.cache.set_settings(&mut self.replicas, settings, current_until);
         if has_changed && let Some(memory) = self.growth.memory() {
             self.on_memory_use(facts, io, memory, facts.last_now);

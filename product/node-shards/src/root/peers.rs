@@ -176,6 +176,7 @@ impl Shards {
         // The announcement below must know whether this node can search.
         self.watch_recoveries(facts, io, now);
         self.follow_memory_waits(facts, io);
+        self.follow_quotas(facts, io);
         let lead = |replica: &Replica| Some((replica.shard, replica.lead.as_ref()?.term));
         let leads = || self.replicas.values().filter_map(lead);
         let capacities = self.growth.own();

@@ -180,6 +180,11 @@ impl Host {
         self.restart_knowing(FEATURE_LEVEL)
     }
 
+    /// Restarts a node that was made by [`Host::with_shards`].
+    pub(crate) fn restart_with_shards(self, shards: usize) -> Self {
+        Self::start_at(self.now, FEATURE_LEVEL, shards, self.state, self.disk)
+    }
+
     /// Restarts the node with a program that knows the feature levels up to this one.
     pub(crate) fn restart_knowing(self, known_level: u8) -> Self {
         Self::start_at(self.now, known_level, 2, self.state, self.disk)

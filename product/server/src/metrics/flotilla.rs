@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use flotilla_node::{CacheDatabase, ReaderStatus};
+use flotilla_node::{CacheDatabase, DatabaseQuota, ReaderStatus};
 
 use super::{Families, Labels, label, seconds};
 use crate::shared_state::Report;
@@ -100,7 +100,7 @@ fn capacity(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.gauge("flotilla_memory_full", help, u64::from(status.memory_full))
 }
 
-/// Writes the databases with a budget for eviction, and the invalidations of client-side caches.
+/// Writes the databases with a budget or a quota, and the invalidations of client-side caches.
 fn caches(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let status = &report.status;
     let each = |bytes: fn(&CacheDatabase) -> u64| {
@@ -111,6 +111,14 @@ fn caches(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.gauges("flotilla_cache_budget_bytes", help, each(|it| it.budget))?;
     let help = "Memory of a cache's keys in this node's replicas";
     to.gauges("flotilla_cache_bytes", help, each(|it| it.bytes))?;
+    let each = |bytes: fn(&DatabaseQuota) -> u64| {
+        let all = status.cache.quotas.iter();
+        all.map(move |it| (label("db", format_args!("db{}", it.database)), bytes(it)))
+    };
+    let help = "Quota of a database, over all shards";
+    to.gauges("flotilla_quota_bytes", help, each(|it| it.quota))?;
+    let help = "Memory of a database with a quota, over all shards";
+    to.gauges("flotilla_quota_used_bytes", help, each(|it| it.bytes))?;
     let help = "Memory of the keys in this node's replicas that may be evicted";
     to.gauge("flotilla_evictable_bytes", help, status.cache.evictable_bytes)?;
     let help = "Invalidation messages that were sent to clients";

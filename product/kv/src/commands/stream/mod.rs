@@ -54,11 +54,17 @@ const NO_MORE_IDS: Failure =
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer | IDMP producer message]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, rest) =
-        AddOrTrimOptions::of_xadd(call.args, call.level(), call.state.is_replay())?;
+    let (trimming, rest) = AddOrTrimOptions::of_xadd(
+        call.args,
+        call.level(),
+        call.state.is_replay(call.spec, call.args),
+    )?;
     let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
     // Redis logs an idempotent message with the id that it has generated, so a replay has both.
-    if trimming.producer.is_some() && new_id != NewId::Next && !call.state.is_replay() {
+    if trimming.producer.is_some()
+        && new_id != NewId::Next
+        && !call.state.is_replay(call.spec, call.args)
+    {
         return Err(EXPLICIT_ID);
     }
     if fields.len() < 2 || !fields.len().is_multiple_of(2) {
@@ -156,7 +162,11 @@ fn level_of_xtrim(args: Args<'_>) -> u8 {
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let trimming = AddOrTrimOptions::of_xtrim(call.args, call.level(), call.state.is_replay())?;
+    let trimming = AddOrTrimOptions::of_xtrim(
+        call.args,
+        call.level(),
+        call.state.is_replay(call.spec, call.args),
+    )?;
     let key = call.arg(1);
     let mut count = 0;
     if let Some(stream) = call.stream(key)?.filter(|it| trimming.excess(it.entries()) > 0) {

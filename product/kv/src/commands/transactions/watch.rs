@@ -24,7 +24,8 @@ pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         let at = call.table_of(key);
         // A key that has expired is absent for the client already. Its later purge would break the
         // watch, although nothing has changed.
-        call.state.keyspace.purge_key(at, key, call.state.expiry_clock(call.scope.now_ms));
+        let now_ms = call.state.expiry_clock_of(call.args.database(), key, call.scope.now_ms);
+        call.state.keyspace.purge_key(at, key, now_ms);
         call.state.keyspace.watch(watcher, (at, key), may_move, call.scope.now_ms);
     }
     encode::ok(out);

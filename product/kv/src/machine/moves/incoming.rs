@@ -9,6 +9,9 @@
 //! shard's clock is ahead of the wall clock by an offset of its own, so the commit converts all
 //! times.
 //!
+//! Each page of a sender that pauses the expiry of some keys begins with their selection (P31). The
+//! copy replays commands under that pause, and the receiver adopts the pause of the last page.
+//!
 //! The pieces are the replicated state, and a restored replica builds the copy from them again.
 
 use std::sync::Arc;
@@ -23,8 +26,10 @@ use crate::hashing::chain;
 use crate::keyspace::{BEFORE_ANY_EXPIRY_MS, DATABASES, Keyspace, MovingWatch};
 use crate::level::Gate;
 use crate::machine::FREED_PER_ENTRY;
+use crate::metadata::Metadata;
 use crate::moves::from_word;
 use crate::scope::{Scope, SlotSet};
+use crate::selection::Selection;
 use crate::snapshot::KeyLoader;
 use crate::state::ShardState;
 use crate::transactions::ReplayContext;
@@ -77,8 +82,14 @@ impl Incoming {
         self.digest = chain(self.digest, items);
         self.pieces.push(items.into());
         self.state.keyspace.free(FREED_PER_ENTRY);
+        self.take_pause();
         std::iter::from_fn(|| take_item(&mut items))
             .all(|(tag, words)| self.apply(tag, words).is_some())
+    }
+
+    /// Takes the records by which the sender paused expiry at the last piece.
+    pub(super) fn take_pause(&mut self) -> Option<Box<Metadata>> {
+        self.state.metadata.take()
     }
 
     /// Adds the keys and their watches to the shard. Panics unless the copy is verified.
@@ -163,6 +174,10 @@ impl Incoming {
         match tag {
             Tag::File => self.loader.load(first, keyspace).ok()?,
             Tag::Command => _ = self.write(words.get(1)?, words, BEFORE_ANY_EXPIRY_MS),
+            Tag::Settings => {
+                let selection = Selection::from_bytes(first)?;
+                self.state.metadata = Some(Box::new(Metadata::pausing(&selection)));
+            }
             Tag::Databases => keyspace.clear_database(words.database()),
             // A change of a large value runs again with the sender's time, seed and level. An item
             // without a command stands for a purge of expired fields.

@@ -61,6 +61,12 @@ impl Machine {
                 let size = number(args, 6)? as usize;
                 let mut page =
                     keyspace.outgoing_page(number(args, 5)?, size.max(BUDGET_MIN), write_key)?;
+                if let Some(selection) = self.state.imported() {
+                    let mut pause = Vec::new();
+                    push_item(Tag::Settings, 0, &[selection.words().as_args().bytes()], &mut pause);
+                    // The first byte of a page is its progress.
+                    page.splice(1..1, pause);
+                }
                 // The keys' count and digest are final only during the switch (`machine/moves.rs`).
                 // The receiver checks its copy against them.
                 if page[0] == Progress::CaughtUp as u8 && is_switching(&self.state) {

@@ -18,6 +18,7 @@
 //! | `Lease` | `node-clients/metadata/` |
 //! | `LongRead` | `node-shards/replica/reads.rs` |
 //! | `Allowances`, `Memory` | `node-shards/root/capacity.rs` |
+//! | `DatabaseSizes` | `node-shards/quotas.rs` |
 //! | `Sentinel` | `node-clients/sentinel/` |
 //! | `Found` | `node-sharding/sampling.rs` |
 //! | `GroupCalls` | `node-sharding/sampling.rs` |
@@ -101,6 +102,9 @@ pub enum Control {
     Allowances(Vec<(ShardId, u64)>),
     /// The sender's spare memory, for the grants of leaders. Sent from level 6 on (P41).
     Memory(MemoryReport),
+    /// The sizes in the shards that the sender leads. Sent only while a database has a quota, and
+    /// so from level 6 on.
+    DatabaseSizes(Vec<(ShardId, DatabaseSizes)>),
     /// The sender's view as a Sentinel.
     Sentinel(SentinelMessage),
     /// The groups of keys that the sender's clients use together, and that should share a shard.
@@ -116,6 +120,15 @@ pub enum Control {
     Echo(u64),
     /// The sender's measurements, for the receiver's assessment of the cluster's health.
     Vitals(Box<Vitals>),
+}
+
+/// The memory of the databases with a quota in one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseSizes {
+    /// The index of the last applied entry.
+    pub index: u64,
+    /// The bytes of each database.
+    pub bytes: std::collections::BTreeMap<u8, u64>,
 }
 
 /// The memory that a node has for the requests of its shards (P41).

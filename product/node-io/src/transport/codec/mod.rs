@@ -68,7 +68,7 @@ pub use client_control::{
 };
 pub use control::{
     Announced, Assignment, Control, CursorAction, CursorAnswer, CursorPage, CursorQuestion,
-    Directory, MemoryReport, MetadataLeaseMessage, Report, SentinelMessage,
+    DatabaseSizes, Directory, MemoryReport, MetadataLeaseMessage, Report, SentinelMessage,
 };
 pub use describe::describe_link;
 pub use founding::FoundingMessage;
