@@ -110,6 +110,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "flotilla-tools",
         &[
             "flotilla-search",
+            "flotilla-access",
             "flotilla-archive",
             "flotilla-cli",
             "flotilla-json",

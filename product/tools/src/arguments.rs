@@ -86,10 +86,10 @@ pub struct Leave {
 pub struct Set {
     #[arg(requires = "value", help = settings::help())]
     pub(crate) name: Option<String>,
-    /// New value of the setting; for cache, the number of a database
+    /// New value of the setting; for cache and quota, the number of a database
     pub(crate) value: Option<String>,
-    /// Only for cache: the budget of the database, such as 2gb, or off. Keys of this database are
-    /// evicted to keep the budget
+    /// Only for cache and quota: the size of the database, such as 2gb, or off. Beyond that size, a
+    /// cache evicts its keys, and a database with a quota refuses to grow
     pub(crate) size: Option<String>,
     /// For shards: return once the setting is stored, without waiting for the keys to move
     #[arg(long, requires = "name")]

@@ -2,24 +2,28 @@
 //!
 //! By default, a new cluster begins with one shard, and would split only after the data has
 //! arrived. So a cluster with `shards` set to `auto` splits here first, if its memory is short. The
-//! check assumes that the data spreads evenly over the slots, and ignores both the cluster's
-//! present keys and nodes without a memory limit.
+//! check assumes that the data spreads evenly over the slots, and ignores nodes without a memory
+//! limit.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_shard::{Growth, SLOTS, Site};
 
 use crate::members::Cluster;
 use crate::sharding::{report, request, settle, store};
+use crate::status::{self, look_at_founded};
 use crate::view::{ClusterView, NodeView};
 
 /// The longest wait for one move of keys.
 const PATIENCE: Duration = Duration::from_mins(1);
 /// A cluster splits first unless so many times the data would fit.
 const AMPLE_FACTOR: u64 = 4;
+const MORE_MEMORY: &str =
+    "Raise --max-memory to 1.25 times the data, or add nodes and run `flotilla set shards`";
 
 /// Fails unless data of `bytes` in one copy fits into each node. A cluster that would split later
 /// by itself splits now if it is short of room, into at least `shards_min` shards. With `None`, no
@@ -59,9 +63,49 @@ pub(crate) fn prepare(
     if let Some((node, needed)) = too_small(&cluster.view, bytes) {
         bail!(
             "no key was written: {} would get at least {} of data, and its memory limit is {}. \
-             Raise --max-memory to 1.25 times the data, or add nodes and run `flotilla set shards`",
+             {MORE_MEMORY}",
             node.address,
             mib(needed),
+            mib(node.max_memory)
+        );
+    }
+    Ok(())
+}
+
+/// Fails if the bytes of some `databases` exceed their quotas. If the data is an `addition` of so
+/// many bytes to the cluster's keys, it must also fit beside those that can't be evicted.
+pub(crate) fn check_beside_others(
+    at: &str,
+    login: &Login,
+    databases: &BTreeMap<u8, u64>,
+    addition: Option<u64>,
+) -> anyhow::Result<()> {
+    let view = look_at_founded(at, login)?;
+    for node in view.nodes.iter().filter(|node| node.up) {
+        // The import goes on without a node that has just failed.
+        let Ok(says) = status::ask(&node.address, login) else { continue };
+        for quota in &says.cache.quotas {
+            let Some(bytes) = databases.get(&quota.database) else { continue };
+            let needed = bytes + addition.map_or(0, |_| quota.bytes);
+            ensure!(
+                needed <= quota.quota,
+                "no key was written: database {} would have at least {}, and its quota is {}. \
+                 Raise it with `flotilla set quota`",
+                quota.database,
+                mib(needed),
+                mib(quota.quota)
+            );
+        }
+        let Some(bytes) = addition.filter(|_| node.max_memory > 0) else { continue };
+        let held = says.data_memory.saturating_sub(says.cache.evictable_bytes);
+        let share = share_of(&view, node, bytes);
+        ensure!(
+            held + share <= room_of(node),
+            "no key was written: {} has {} of data, would get at least {} more, and its memory \
+             limit is {}. {MORE_MEMORY}",
+            node.address,
+            mib(held),
+            mib(share),
             mib(node.max_memory)
         );
     }
@@ -80,18 +124,28 @@ fn site_of(node: &NodeView) -> Site {
 
 /// A node whose share of `bytes` exceeds its room for data, and that share.
 fn too_small(view: &ClusterView, bytes: u64) -> Option<(&NodeView, u64)> {
-    view.nodes.iter().filter(|node| node.max_memory > 0).find_map(|node| {
-        // The lanes of a process share its limit.
-        let is_here = |id| {
-            view.nodes.iter().any(|it| it.id == id && site_of(it).process == site_of(node).process)
-        };
-        // For each shard, its slots times its voters in this process.
-        let copies = view.shards.iter().map(|it| {
-            u64::from(it.slots)
-                * it.replicas.iter().filter(|it| it.voter && is_here(it.node)).count() as u64
-        });
-        let needed = bytes / u64::from(SLOTS) * copies.sum::<u64>();
-        // A node keeps a sixteenth of its limit for buffers (`product/node-base/src/budget.rs`).
-        (needed > node.max_memory - node.max_memory / 16).then_some((node, needed))
-    })
+    let limited = view.nodes.iter().filter(|node| node.max_memory > 0);
+    limited
+        .map(|node| (node, share_of(view, node, bytes)))
+        .find(|(node, share)| *share > room_of(node))
+}
+
+/// The part of data of `bytes` in one copy that a node's process gets.
+fn share_of(view: &ClusterView, node: &NodeView, bytes: u64) -> u64 {
+    // The lanes of a process share its limit.
+    let is_here = |id| {
+        view.nodes.iter().any(|it| it.id == id && site_of(it).process == site_of(node).process)
+    };
+    // For each shard, its slots times its voters in this process.
+    let copies = view.shards.iter().map(|it| {
+        u64::from(it.slots)
+            * it.replicas.iter().filter(|it| it.voter && is_here(it.node)).count() as u64
+    });
+    bytes / u64::from(SLOTS) * copies.sum::<u64>()
+}
+
+/// The memory that a node has for data.
+fn room_of(node: &NodeView) -> u64 {
+    // A node keeps a sixteenth of its limit for buffers (`product/node-base/src/budget.rs`).
+    node.max_memory - node.max_memory / 16
 }

@@ -1,46 +1,40 @@
-//! The keys that `--match` and `--db` select, for `flotilla restore` and `flotilla changes`.
+//! The flags `--match` and `--db`, by which a tool takes only some keys.
 
-use anyhow::Context as _;
-use flotilla_kv::execute::Glob;
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use flotilla_kv::keyspace::DATABASES;
+use flotilla_kv::selection::PATTERNS_MAX;
+pub(crate) use flotilla_kv::selection::Selection;
 
-/// Patterns, of which a key must match one, and a database.
-#[derive(Debug)]
-pub(crate) struct Selection {
-    /// Patterns as in `KEYS`. Without any, all keys match.
-    patterns: Vec<Glob>,
-    /// The texts `t` of the patterns `t*`.
-    prefixes: Vec<String>,
-    /// `None` selects all databases.
-    database: Option<u8>,
+/// The keys of `import`, `export` and `compare`
+#[derive(Debug, Args)]
+pub(crate) struct SelectionFlags {
+    /// Take only the keys that match this pattern, as in KEYS. May be repeated
+    #[arg(long = "match", value_name = "PATTERN")]
+    patterns: Vec<String>,
+    /// Take only the keys of this database
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    db: Option<u8>,
 }
 
-impl Selection {
-    pub(crate) fn new(patterns: &[String], database: Option<u8>) -> anyhow::Result<Self> {
-        let prefixes = patterns.iter().filter_map(|pattern| prefix_of(pattern)).collect();
-        let compiled = patterns.iter().map(|pattern| Glob::new(pattern.as_bytes(), usize::MAX));
-        let patterns = compiled.collect::<Option<_>>().context("--match takes at most 1 KiB")?;
-        Ok(Self { patterns, prefixes, database })
-    }
-
-    /// Whether a key is selected.
-    pub(crate) fn has(&self, database: u8, key: &[u8]) -> bool {
-        self.has_database(database)
-            && (self.patterns.is_empty() || self.patterns.iter().any(|it| it.matches(key)))
-    }
-
-    pub(crate) fn has_database(&self, database: u8) -> bool {
-        self.database.is_none_or(|it| it == database)
-    }
-
-    /// Whether the patterns certainly match every key that begins with `prefix`. Only patterns of
-    /// the form `t*` are considered, so false may be wrong.
-    pub(crate) fn has_all_under(&self, prefix: &[u8]) -> bool {
-        self.patterns.is_empty() || self.prefixes.iter().any(|it| prefix.starts_with(it.as_bytes()))
+impl SelectionFlags {
+    pub(crate) fn read(&self) -> anyhow::Result<Selection> {
+        ensure!(
+            self.patterns.len() <= PATTERNS_MAX,
+            "--match may be given at most {PATTERNS_MAX} times: use wider patterns"
+        );
+        of(&self.patterns, self.db)
     }
 }
 
-/// The text before a pattern's final stars, if that text matches only itself.
-fn prefix_of(pattern: &str) -> Option<String> {
-    let prefix = pattern.strip_suffix('*')?.trim_end_matches('*');
-    (!prefix.contains(['*', '?', '[', '\\'])).then(|| prefix.to_owned())
+/// The selection of these patterns and this database.
+pub(crate) fn of(patterns: &[String], database: Option<u8>) -> anyhow::Result<Selection> {
+    Selection::new(patterns.iter().map(String::as_bytes), database)
+        .context("--match takes at most 1 KiB")
+}
+
+/// Whether a key of a source is selected. A source may have more databases than a cluster.
+pub(crate) fn selects(selection: &Selection, (database, key): (u64, &[u8])) -> bool {
+    selection.has(u8::try_from(database).unwrap_or(u8::MAX), key)
 }

@@ -2,8 +2,8 @@
 //!
 //! A setting lies either in the cluster map, or with the placement of keys, and its row says which.
 //! The tool converts units itself, asks before a value that puts data at risk, and returns only
-//! once the cluster has stored the value. `cache` is no row, and has its own module. A restore
-//! changes settings through this file too.
+//! once the cluster has stored the value. `cache` and `quota` are no rows (`cache.rs`). A
+//! restore changes settings through this file too.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -22,8 +22,10 @@ use crate::{sharding, status, units};
 pub fn set(set: &Set) -> anyhow::Result<ExitCode> {
     let (Some(name), Some(value)) = (&set.name, &set.value) else { return list(set) };
     let name = name.to_lowercase().replace('_', "-");
-    if name == "cache" {
-        return crate::cache::set(set, value);
+    match &name[..] {
+        "cache" => return crate::cache::set(set, value),
+        "quota" => return crate::cache::set_quota(set, value),
+        _ => {}
     }
     if let Some(extra) = &set.size {
         bail!("{name} takes one value: remove '{extra}', or write the value without spaces");
@@ -60,7 +62,7 @@ pub(crate) fn help() -> String {
     let rows: Vec<String> =
         ClusterSetting::all().map(|row| format!("{} ({})", row.name, row.help)).collect();
     format!(
-        "Setting to change: {}, or cache (a database and a size). Omit to list the settings",
+        "Setting to change: {}, cache or quota (a database and a size). Omit to list the settings",
         rows.join(", ")
     )
 }
@@ -128,7 +130,11 @@ fn list(set: &Set) -> anyhow::Result<ExitCode> {
         }
     }
     let node = view.nodes.iter().find(|node| node.up).context("no node answers")?;
-    for cache in status::ask(&node.address, &login)?.cache.databases {
+    let says = status::ask(&node.address, &login)?;
+    for quota in &says.cache.quotas {
+        writeln!(out, "quota {}: {} ({} used)", quota.database, quota.quota, quota.bytes)?;
+    }
+    for cache in &says.cache.databases {
         writeln!(out, "cache {}: {}", cache.database, cache.budget)?;
     }
     Ok(ExitCode::SUCCESS)

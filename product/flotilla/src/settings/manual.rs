@@ -71,7 +71,7 @@ first start | `spread` |
 ask for, from `1s` to `10m` | `30s` |
 
 On a terminal, `set` asks before `replicas 1`, `replace-after 0` and more than 128 shards; `--yes`
-skips the question. [Caches](caches.md) describes `flotilla set cache`.
+skips the question. [Caches](caches.md) describes `flotilla set cache` and `flotilla set quota`.
 ";
 
 const OF_START: &str = "

@@ -9,7 +9,7 @@ const KV: [&str; 7] = [
     "args hashing internal level limits parse prefix_set rare scope",
     "values",
     "keyspace metadata cache_settings changes feed following index_catalog \
-     live_documents moves",
+     live_documents moves selection",
     "command commands entry exclusive execute functions permissions publications scripts \
      state transactions witness",
     "session",

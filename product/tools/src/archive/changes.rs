@@ -86,7 +86,7 @@ pub fn run(changes: &Changes) -> anyhow::Result<ExitCode> {
     // An id is never below its time, so no change of that time lies before this id.
     let since = changes.since.map(|ms| ChangeId { tick: ms.saturating_sub(1), number: u64::MAX });
     let mut printer = Printer {
-        selection: Selection::new(&changes.patterns, changes.db)?,
+        selection: crate::selection::of(&changes.patterns, changes.db)?,
         after: changes.after.or(since),
         since_ms: changes.since.unwrap_or(0),
         last: None,

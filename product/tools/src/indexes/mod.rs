@@ -14,10 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::Metadata;
 use flotilla_kv::index_catalog::Catalog;
+use flotilla_rdb::shown;
 use flotilla_resp::Value;
 use flotilla_search::Definition;
 
 use crate::print::for_people;
+use crate::selection::Selection;
 
 /// Names of indexes or aliases.
 pub(crate) type Names = BTreeSet<Vec<u8>>;
@@ -58,6 +60,42 @@ impl Indexes {
         }
     }
 
+    /// Takes out the indexes that cover only selected keys, and their aliases.
+    pub(crate) fn split_off_within(&mut self, selection: &Selection) -> Self {
+        let within = self.definitions.iter().filter(|(_, it)| is_within(it, selection));
+        let within: Names = within.map(|(name, _)| name.clone()).collect();
+        self.split_off(|name| within.contains(name))
+    }
+
+    /// Keeps the indexes that cover only selected keys. Returns a warning for each other one that
+    /// may cover some.
+    pub(crate) fn select(&mut self, selection: &Selection) -> Vec<String> {
+        let within = self.split_off_within(selection);
+        let mut others = std::mem::replace(self, within).definitions;
+        others.retain(|_, definition| {
+            let mut prefixes = definition.prefixes().iter();
+            selection.has_database(0) && prefixes.any(|prefix| selection.may_have_under(prefix))
+        });
+        let warning = |name: Vec<u8>| {
+            format!(
+                "the index {} is left out, since it may also cover keys that are not selected: \
+                 create it with FT.CREATE",
+                shown(&name)
+            )
+        };
+        others.into_keys().map(warning).collect()
+    }
+
+    /// Takes out the indexes and aliases whose names are `taken`, and returns a sentence on each.
+    pub(crate) fn yield_to(&mut self, taken: &Names) -> Vec<String> {
+        let indexes = self.split_off(|name| taken.contains(name)).definitions;
+        let aliases = self.aliases.extract_if(.., |alias, _| taken.contains(alias));
+        let loss = |name: Vec<u8>| {
+            format!("the cluster has an index or alias {} for other keys", shown(&name))
+        };
+        indexes.into_keys().chain(aliases.map(|(alias, _)| alias)).map(loss).collect()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.definitions.is_empty()
     }
@@ -76,6 +114,12 @@ impl Indexes {
             |words: Vec<Vec<u8>>| words.into_iter().map(quoted).collect::<Vec<_>>().join(" ");
         commands.into_iter().map(line).collect()
     }
+}
+
+/// Whether all keys that an index may cover are selected. Indexes cover only database 0.
+fn is_within(definition: &Definition, selection: &Selection) -> bool {
+    selection.has_database(0)
+        && definition.prefixes().iter().all(|prefix| selection.has_all_under(prefix))
 }
 
 /// The `FT.CREATE` for a definition.

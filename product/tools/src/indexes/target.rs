@@ -15,8 +15,9 @@ use flotilla_resp::Value;
 use flotilla_search::{Definition, Synonyms};
 use serde::Serialize;
 
-use super::{Indexes, Names, creation, entry, index_name_in, names_in, synonym_updates};
+use super::{Indexes, Names, creation, entry, index_name_in, is_within, names_in, synonym_updates};
 use crate::restore::{Pipe, key_count};
+use crate::selection::Selection;
 
 /// The time between two looks at a build.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -200,19 +201,36 @@ pub(crate) fn aliases(pipe: &mut Pipe) -> anyhow::Result<Names> {
     Ok(aliases)
 }
 
+/// The cluster's indexes that may cover other than the selected keys, and their aliases.
+pub(crate) fn names_outside(selection: &Selection, pipe: &mut Pipe) -> anyhow::Result<Names> {
+    let mut outside = Names::new();
+    if selection.has_all_of(0) {
+        return Ok(outside);
+    }
+    for name in index_names(pipe)? {
+        let Some(info) = info_of(&name, pipe)? else { continue };
+        if !Definition::from_info(&info).is_ok_and(|it| is_within(&it, selection)) {
+            outside.extend(aliases_of(&name, pipe)?);
+            outside.insert(name);
+        }
+    }
+    Ok(outside)
+}
+
 /// Drops the cluster's indexes that a source lacks, and deletes those of `aliases` that the source
-/// lacks.
+/// lacks. The `spared` ones stay.
 pub(crate) fn drop_others(
     source: &Indexes,
     aliases: &Names,
+    spared: &Names,
     pipe: &mut Pipe,
 ) -> anyhow::Result<()> {
-    let names = index_names(pipe)?;
+    let names = &index_names(pipe)? - spared;
     // A cluster without search has no command for aliases.
     if names.is_empty() {
         return Ok(());
     }
-    for alias in aliases.iter().filter(|alias| !source.aliases.contains_key(*alias)) {
+    for alias in aliases.difference(spared).filter(|alias| !source.aliases.contains_key(*alias)) {
         order(&[b"FT.ALIASDEL", alias], Some(UNKNOWN_ALIAS), pipe)
             .with_context(|| format!("{} can't be deleted", Item::new("alias", alias)))?;
     }

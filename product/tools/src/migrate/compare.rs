@@ -6,13 +6,16 @@
 //!
 //! The cluster's side is an export (`export.rs`), so one parser reads both sides. A fingerprint
 //! hashes a value's elements, and not their encoding, and depends on their order only in lists and
-//! JSON arrays. The two snapshots are of different times, so writers must have stopped. Search
-//! indexes are not compared.
+//! JSON arrays. The two snapshots are of different times, so writers must have stopped, unless
+//! `--follow` compares the changed keys again (`follow/changes.rs`). Search indexes are not
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::rc::Rc;
 
+use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::progress::Progress;
 use flotilla_json::Json;
@@ -23,12 +26,13 @@ use serde_json::json;
 
 use super::buckets::Buckets;
 use super::dataset::Dataset;
-use super::export::{Cluster, Format};
+use super::export::{Cluster, Contents, Format};
 use super::filter::hash_of;
-use super::findings::Findings;
-use super::follow::marker::MARKER;
-use super::source::{SourceFile, Sources};
+use super::findings::{Consent, DatabaseKey, Findings, Unsupported, label_of};
+use super::follow::{self, marker::MARKER};
+use super::source::{Source, SourceFile, Sources};
 use super::temporary_file;
+use crate::selection::Selection;
 use crate::status::look_at_founded;
 
 /// The two sides, by their positions.
@@ -40,17 +44,47 @@ const CLUSTER: usize = 1;
 #[derive(Debug, Args)]
 pub struct Compare {
     #[command(flatten)]
-    from: Sources,
+    pub(super) from: Sources,
     #[command(flatten)]
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
+    /// While `import --follow` runs: compare its keys now, though the source takes writes, and end
+    /// just after the cut-over, with the keys that have changed last
+    #[arg(long)]
+    follow: bool,
+    #[command(flatten)]
+    skip: Consent,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
+/// A key in a database.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Place {
+    pub(super) database: u64,
+    pub(super) key: Vec<u8>,
+}
+
+/// The result of a comparison.
+pub(super) struct Outcome {
+    /// The keys that are equal in the snapshots.
+    equal_keys: u64,
+    /// With `--follow`, the keys that were compared after the cut-over.
+    pub(super) last_keys: Option<u64>,
+    pub(super) differences: Findings,
+    /// The source's keys and libraries that a cluster can't hold, and that are not compared.
+    pub(super) unsupported: Unsupported,
+    /// The code of each side's libraries.
+    pub(super) libraries: [BTreeSet<Vec<u8>>; 2],
+    selection: Rc<Selection>,
+}
+
+/// The receiver of the keys that differ, each with the reason.
+type Unequal<'a> = &'a mut dyn FnMut(Place, &'static str) -> anyhow::Result<()>;
+
 /// The properties of a key that are compared.
 #[derive(Clone, Copy, Debug, Default)]
-struct Fingerprint {
+pub(super) struct Fingerprint {
     /// The type, as a number.
     kind: u64,
     /// The sum of the hashes of the value's elements.
@@ -73,44 +107,132 @@ struct Comparison {
 
 /// Runs the subcommand.
 pub fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
-    let mut progress = Progress::new();
-    let login = compare.cluster.login.read()?;
+    let selection = Rc::new(compare.cluster.keys.read()?);
     // A wrong address must show before the long copy of the source.
-    look_at_founded(&compare.cluster.contact.at, &login)?;
-    let sources = compare.from.open(&mut progress)?;
-    let file = temporary_file()?;
-    let directory = std::env::temp_dir();
-    // This format loses nothing.
-    compare.cluster.write(&login, Format::Redis88, false, &file, &directory, &mut progress)?;
-    let now_ms = wall_ms();
-    let bytes = file.metadata()?.len();
-    // Warnings are about an import, and are not printed here.
-    let dataset = Dataset::verify(&sources, Findings::new(None), &mut progress)?;
-    // The fingerprints of small keys take several times the keys' size.
-    let buckets = Buckets::for_bytes(4 * bytes.max(dataset.bytes));
-    let mut comparison = Comparison { buckets, libraries: Default::default(), now_ms };
-    let mut add = |side, record, reader: &mut Reader<'_>| {
-        progress.show(|| format!("reading the keys of {}", SIDES[side]));
-        comparison.add(side, record, reader)
-    };
-    dataset.read(&mut |record, reader| add(SOURCE, record, reader))?;
-    SourceFile::new(SIDES[CLUSTER], file)
-        .read(&mut |record, reader| add(CLUSTER, record, reader))?;
-    let (equal, differences) = comparison.finish(dataset.expiry_error_ms())?;
-    let unsupported = &dataset.unsupported.findings;
-    progress.clear();
-    let summary = if compare.json {
-        let summary =
-            json!({ "equal_keys": equal, "differences": differences, "unsupported": unsupported });
-        serde_json::to_string_pretty(&summary)?
+    look_at_founded(&compare.cluster.contact.at, &compare.cluster.login.read()?)?;
+    let mut outcome = if compare.follow {
+        follow::changes::run(compare, &selection)?
     } else {
-        let differences = differences.count;
-        let unsupported = unsupported.count;
-        format!("{equal} keys are equal; {differences} differences, {unsupported} unsupported")
+        compare.once(&selection)?
     };
-    writeln!(std::io::stdout().lock(), "{summary}")?;
-    let is_equal = differences.count + unsupported.count == 0;
-    Ok(if is_equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    outcome.compare_libraries();
+    Progress::new().clear();
+    writeln!(std::io::stdout().lock(), "{}", outcome.summary(compare.json)?)?;
+    if outcome.differences.count > 0 {
+        return Ok(ExitCode::FAILURE);
+    }
+    let lack = "all other keys are equal, but the cluster lacks data of the source";
+    compare.skip.check(&outcome.unsupported).context(lack).map(|()| ExitCode::SUCCESS)
+}
+
+impl Compare {
+    /// Compares sources that take no writes.
+    fn once(&self, selection: &Rc<Selection>) -> anyhow::Result<Outcome> {
+        let progress = &mut Progress::new();
+        let sources = self.from.open(progress)?;
+        let mut differences = Findings::new(Some("difference"));
+        let mut name = |place: Place, reason| {
+            differences.add(Some(place.borrowed()), reason);
+            Ok(())
+        };
+        let outcome = self.snapshots(&sources, selection, &mut name, progress)?;
+        Ok(Outcome { differences, ..outcome })
+    }
+
+    /// Compares the selected keys of the sources with those that the cluster has now.
+    pub(super) fn snapshots(
+        &self,
+        sources: &[Source],
+        selection: &Rc<Selection>,
+        unequal: Unequal<'_>,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Outcome> {
+        let file = temporary_file()?;
+        // This format loses nothing.
+        let contents = Contents { selection, format: Format::Redis88, allows_loss: false };
+        let login = self.cluster.login.read()?;
+        self.cluster.write(&login, contents, &file, &std::env::temp_dir(), progress)?;
+        let now_ms = wall_ms();
+        let bytes = file.metadata()?.len();
+        // Warnings are about an import, and are not printed here.
+        let dataset = Dataset::verify(sources, selection, Findings::new(None), progress)?;
+        // The fingerprints of small keys take several times the keys' size.
+        let buckets = Buckets::for_bytes(4 * bytes.max(dataset.bytes));
+        let mut comparison = Comparison { buckets, libraries: Default::default(), now_ms };
+        let mut add = |side, record: Record, reader: &mut Reader<'_>| {
+            progress.show(|| format!("reading the keys of {}", SIDES[side]));
+            match &record {
+                // Such a key is named already, whatever the cluster has in its place.
+                Record::Key(key) if dataset.unsupported.has_key((key.database, &key.name)) => {
+                    Ok(())
+                }
+                _ => comparison.add(side, record, reader),
+            }
+        };
+        dataset.read(&mut |record, reader| add(SOURCE, record, reader))?;
+        SourceFile::new(SIDES[CLUSTER], file)
+            .read(&mut |record, reader| add(CLUSTER, record, reader))?;
+        let libraries = std::mem::take(&mut comparison.libraries);
+        Ok(Outcome {
+            equal_keys: comparison.finish(dataset.expiry_error_ms(), unequal)?,
+            last_keys: None,
+            differences: Findings::new(Some("difference")),
+            unsupported: dataset.unsupported,
+            libraries,
+            selection: dataset.selection,
+        })
+    }
+}
+
+impl Outcome {
+    /// Adds the libraries that only one side has. With a selection, the cluster may have more.
+    fn compare_libraries(&mut self) {
+        let sides = if self.selection.is_all() { &SIDES[..] } else { &SIDES[..=SOURCE] };
+        for (side, name) in sides.iter().enumerate() {
+            let alone = self.libraries[side].difference(&self.libraries[1 - side]);
+            for code in alone.filter(|code| !self.unsupported.has_library(code)) {
+                self.differences.add(None, &format!("only {name} has the library {}", shown(code)));
+            }
+        }
+    }
+
+    fn summary(&self, is_json: bool) -> anyhow::Result<String> {
+        let Self { equal_keys, last_keys, differences, unsupported, .. } = self;
+        if is_json {
+            return Ok(serde_json::to_string_pretty(&json!({
+                "equal_keys": equal_keys,
+                "keys_after_cut_over": last_keys,
+                "differences": differences,
+                "unsupported": unsupported.findings,
+            }))?);
+        }
+        let equal = match last_keys {
+            None => format!("{equal_keys} keys are equal"),
+            Some(last) => format!(
+                "{equal_keys} keys were equal at first, all changes were compared, and {last} keys \
+                 after the cut-over"
+            ),
+        };
+        let unsupported = unsupported.findings.count;
+        Ok(format!("{equal}; {} differences, {unsupported} unsupported", differences.count))
+    }
+}
+
+impl Place {
+    pub(super) fn borrowed(&self) -> DatabaseKey<'_> {
+        (self.database, &self.key)
+    }
+
+    /// The start of a sentence about the key.
+    pub(super) fn label(&self) -> String {
+        label_of(self.borrowed())
+    }
+}
+
+impl From<DatabaseKey<'_>> for Place {
+    fn from((database, key): DatabaseKey<'_>) -> Self {
+        Self { database, key: key.to_vec() }
+    }
 }
 
 impl Comparison {
@@ -136,11 +258,10 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns the number of equal keys, and the differences. Expiry times may differ by
+    /// Returns the number of equal keys, and passes the others on. Expiry times may differ by
     /// `expiry_error_ms`.
-    fn finish(self, expiry_error_ms: u64) -> anyhow::Result<(u64, Findings)> {
+    fn finish(self, expiry_error_ms: u64, unequal: Unequal<'_>) -> anyhow::Result<u64> {
         let mut equal = 0;
-        let mut differences = Findings::new(Some("difference"));
         for bucket in self.buckets.into_buckets() {
             let mut keys = BTreeMap::<_, [Option<Fingerprint>; 2]>::new();
             bucket.read(|record| {
@@ -152,24 +273,23 @@ impl Comparison {
             })?;
             for ((database, key), sides) in keys {
                 match difference(sides, expiry_error_ms) {
-                    Some(reason) => differences.add(Some((database, &key)), reason),
+                    Some(reason) => unequal(Place { database, key }, reason)?,
                     None => equal += 1,
                 }
             }
         }
-        for (side, name) in SIDES.iter().enumerate() {
-            for code in self.libraries[side].difference(&self.libraries[1 - side]) {
-                differences.add(None, &format!("only {name} has the library {}", shown(code)));
-            }
-        }
-        Ok((equal, differences))
+        Ok(equal)
     }
 }
 
 /// The first difference between the source's and the cluster's version of a key; `None` if they are
 /// equal.
-fn difference(sides: [Option<Fingerprint>; 2], expiry_error_ms: u64) -> Option<&'static str> {
+pub(super) fn difference(
+    sides: [Option<Fingerprint>; 2],
+    expiry_error_ms: u64,
+) -> Option<&'static str> {
     Some(match sides {
+        [None, None] => return None,
         [_, None] => "the cluster lacks the key",
         [None, _] => "the source lacks the key",
         [Some(a), Some(b)] if a.kind != b.kind => "the types differ",
@@ -185,7 +305,11 @@ fn difference(sides: [Option<Fingerprint>; 2], expiry_error_ms: u64) -> Option<&
 impl Fingerprint {
     /// Reads a value; `None` if nothing is left of the key at `now_ms`. Of a stream, ignores the
     /// times and counters that depend on a server's version.
-    fn of(key: &Key, reader: &mut Reader<'_>, now_ms: u64) -> anyhow::Result<Option<Self>> {
+    pub(super) fn of(
+        key: &Key,
+        reader: &mut Reader<'_>,
+        now_ms: u64,
+    ) -> anyhow::Result<Option<Self>> {
         let is_live = |expires_at_ms: Option<u64>| expires_at_ms.is_none_or(|at| at > now_ms);
         let expires_at_ms = key.expires_at_ms.unwrap_or(0);
         let mut it = Self { kind: key.kind as u64, expires_at_ms, ..Self::default() };
@@ -274,7 +398,7 @@ mod tests {
         let mut comparison = Comparison { buckets, libraries: Default::default(), now_ms: 0 };
         add_strings(&mut comparison, SOURCE, &[MARKER, b"key"]);
         add_strings(&mut comparison, CLUSTER, &[b"key"]);
-        let (equal, differences) = comparison.finish(0).expect("the buckets can be read");
-        assert_eq!((equal, differences.count), (1, 0));
+        let equal = comparison.finish(0, &mut |place, _| anyhow::bail!("{place:?} differs"));
+        assert_eq!(equal.expect("no key differs"), 1);
     }
 }

@@ -9,10 +9,12 @@
 //! the keys that the commands touch, and the result of the replay. A later source replaces the keys
 //! of an earlier one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
+use std::rc::Rc;
 
 use anyhow::{Context as _, ensure};
+use flotilla_access::User;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::command::resolve;
 use flotilla_kv::keyspace::DATABASES;
@@ -22,15 +24,18 @@ use flotilla_server::wall_ms;
 
 use super::buckets::Buckets;
 use super::filter::KeyFilter;
-use super::findings::{Findings, Unsupported};
+use super::findings::{Findings, Skip, Unsupported};
 use super::modules::Modules;
-use super::replay::Log;
+use super::replay::{BLESSING_IS_LOST, Log};
 use super::source::{Source, SourceFile, Visit};
+use crate::selection::{Selection, selects};
 
 /// Verified snapshots.
 pub(super) struct Dataset {
     snapshots: Vec<Snapshot>,
-    /// The keys and libraries that [`Dataset::read`] leaves out.
+    /// The keys that [`Dataset::read`] gives.
+    pub(super) selection: Rc<Selection>,
+    /// The selected keys and the libraries that it leaves out.
     pub(super) unsupported: Unsupported,
     /// The details that a cluster does not keep.
     pub(super) warnings: Findings,
@@ -38,6 +43,10 @@ pub(super) struct Dataset {
     pub(super) shared_keys: u64,
     /// The modules' data outside the keys.
     pub(super) modules: Modules,
+    /// The code of the function libraries in all files.
+    pub(super) libraries: BTreeSet<Vec<u8>>,
+    /// The ACL users to copy.
+    pub(super) users: Vec<User>,
     /// The number of commands that were replayed.
     pub(super) commands: u64,
     /// The uncompressed size of the snapshots.
@@ -57,12 +66,16 @@ impl Dataset {
     /// Reads all sources once, and replays their commands.
     pub(super) fn verify(
         sources: &[Source],
+        selection: &Rc<Selection>,
         warnings: Findings,
         progress: &mut Progress,
     ) -> anyhow::Result<Self> {
-        let unsupported = Unsupported::new();
+        let unsupported = Unsupported::new(selection.clone());
         let mut dataset = Self {
             snapshots: vec![],
+            selection: selection.clone(),
+            libraries: BTreeSet::new(),
+            users: Vec::new(),
             unsupported,
             warnings,
             shared_keys: 0,
@@ -124,7 +137,7 @@ impl Dataset {
                 if let Some(error) = &scanned.functions_refusal {
                     let loss =
                         format!("the functions of {name}, since FUNCTION DUMP fails: {error}");
-                    self.unsupported.findings.add(None, &loss);
+                    self.unsupported.add(Skip::Functions, &loss);
                 }
             }
             // The commands begin after the snapshot, so this is 0 for a file without one.
@@ -149,6 +162,9 @@ impl Dataset {
                 );
                 self.warnings.add(None, &format!("{torn}, which is left out, as Redis does"));
             }
+        }
+        if log.blesses {
+            self.warnings.add(None, BLESSING_IS_LOST);
         }
         let base = source[0].clone();
         if log.commands == 0 {
@@ -182,6 +198,7 @@ impl Dataset {
                 if let Some(error) = Replay::new(wall_ms()).apply(spec, load.as_args()) {
                     self.unsupported.add_library(&code, &String::from_utf8_lossy(error));
                 }
+                self.libraries.insert(code);
             }
             Record::ModuleData(name) => {
                 self.modules.add_record(file, &name, reader.module_contents());
@@ -195,19 +212,23 @@ impl Dataset {
         let omission = reader.value(&mut |_| {})?;
         let place = (key.database, &key.name[..]);
         if key.database >= DATABASES.into() {
-            self.unsupported.add_key(place, &format!("a cluster has {DATABASES} databases"));
-        } else if let Some(omission) = omission {
-            if omission.keeps_contents() {
-                self.warnings.add(Some(place), &reason(&omission));
-                self.modules.unsupported.insert("the metadata of a module on keys".to_owned());
-            } else {
-                self.unsupported.add_key(place, &reason(&omission));
+            let reason = format!("a cluster has {DATABASES} databases");
+            self.unsupported.add_key(place, Skip::Keys, "key in a database above 15", &reason);
+            return Ok(());
+        }
+        let Some(omission) = omission else { return Ok(()) };
+        if !omission.keeps_contents() {
+            self.unsupported.add_key(place, Skip::Keys, group(&omission), &reason(&omission));
+        } else if selects(&self.selection, place) {
+            self.warnings.add(Some(place), &reason(&omission));
+            if omission == Omission::Metadata {
+                self.modules.foreign.insert("the metadata of a module on keys".to_owned());
             }
         }
         Ok(())
     }
 
-    /// Passes all supported keys and libraries to `visit`.
+    /// Passes all selected and supported keys, and the libraries, to `visit`.
     pub(super) fn read(&self, visit: Visit<'_>) -> anyhow::Result<()> {
         self.snapshots.iter().try_for_each(|snapshot| self.read_snapshot(snapshot, visit))
     }
@@ -219,7 +240,8 @@ impl Dataset {
         file.read(&mut |record, reader| {
             let is_left_out = match &record {
                 Record::Key(key) => {
-                    superseded.as_ref().is_some_and(|keys| keys.contains(&key.name[..]))
+                    !selects(&self.selection, (key.database, &key.name))
+                        || superseded.as_ref().is_some_and(|keys| keys.contains(&key.name[..]))
                         || self.unsupported.has_key((key.database, &key.name))
                 }
                 Record::Functions(code) => {
@@ -238,6 +260,16 @@ impl Dataset {
     }
 }
 
+/// The name under which the values with an omission are summed up.
+fn group(omission: &Omission) -> &str {
+    match omission {
+        Omission::Module(name) => name,
+        Omission::Type(name) => name,
+        Omission::Array => "array",
+        Omission::LongText | Omission::Metadata | Omission::Blessing => "too large value",
+    }
+}
+
 /// The message for a value, or a part of one, that the reader has left out.
 fn reason(omission: &Omission) -> String {
     match omission {
@@ -249,7 +281,7 @@ fn reason(omission: &Omission) -> String {
         Omission::Module(name) => format!("the value has the module type {name}"),
         Omission::Array => "the value is an array".to_owned(),
         Omission::Type(name) => format!("the value is a {name}"),
-        Omission::Blessing => "the key loses the protection from eviction of BLESS".to_owned(),
+        Omission::Blessing => BLESSING_IS_LOST.to_owned(),
         Omission::LongText => "a string, element or entry is larger than 512 MiB".to_owned(),
         Omission::Metadata => "the key loses the metadata of a module".to_owned(),
     }

@@ -10,6 +10,8 @@ use anyhow::ensure;
 use flotilla_cli::login::Login;
 
 use super::live::{field, info};
+use crate::selection::Selection;
+use crate::status;
 use crate::view::ClusterView;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,11 +26,18 @@ pub(super) struct Evictions {
 }
 
 impl Evictions {
-    /// Notes the present counts.
-    pub(super) fn watch(view: &ClusterView, login: &Login) -> Self {
+    /// Notes the present counts; `None` if the cluster evicts only keys of other databases.
+    pub(super) fn watch(view: &ClusterView, login: &Login, selection: &Selection) -> Option<Self> {
         let addresses = view.nodes.iter().filter(|node| node.up).map(|node| &node.address);
+        if let Some(database) = selection.database()
+            && let Some(says) = addresses.clone().find_map(|it| status::ask(it, login).ok())
+            && says.cache.policy.is_none()
+            && says.cache.databases.iter().all(|cache| cache.database != database)
+        {
+            return None;
+        }
         let before = addresses.filter_map(|it| Some((it.clone(), evicted(login, it)?))).collect();
-        Self { login: login.clone(), before }
+        Some(Self { login: login.clone(), before })
     }
 
     /// Fails if a node has evicted keys since.

@@ -28,6 +28,7 @@ use crate::arguments::Contact;
 use crate::backup::{
     Manifest, RestoredMetadata, copy_data, read_meta, read_metadata, read_through,
 };
+use crate::selection::{Selection, SelectionFlags};
 
 /// The start of the names of temporary files and directories.
 const PREFIX: &str = ".flotilla-export-";
@@ -63,6 +64,8 @@ pub(crate) struct Cluster {
     pub(super) contact: Contact,
     #[command(flatten)]
     pub(super) login: NodeLogin,
+    #[command(flatten)]
+    pub(super) keys: SelectionFlags,
     /// Maximum rate at which a node sends its data, in MiB per second
     #[arg(long, default_value_t = 64, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1024))]
@@ -149,6 +152,15 @@ impl Format {
     }
 }
 
+/// The keys that a file gets, and their format.
+#[derive(Clone, Copy)]
+pub(super) struct Contents<'a> {
+    pub(super) selection: &'a Selection,
+    pub(super) format: Format,
+    /// Whether a key may lose what the format lacks.
+    pub(super) allows_loss: bool,
+}
+
 /// The contents of a file that was written.
 pub(super) struct Written {
     /// The version in the file's header.
@@ -159,6 +171,8 @@ pub(super) struct Written {
     libraries: usize,
     /// The commands that create the search indexes in another server.
     index_commands: Vec<String>,
+    /// A warning for each index that covers more than the selected keys.
+    left_out: Vec<String>,
     /// The names of the ACL users, which the file lacks.
     users: Vec<String>,
     bytes: u64,
@@ -171,9 +185,10 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let is_piped = export.file == Path::new("-");
     let login = export.cluster.login.read()?;
     let mut progress = Progress::new();
-    let mut write = |file: &File, at: &Path| {
-        export.cluster.write(&login, export.format, export.allow_loss, file, at, &mut progress)
-    };
+    let selection = &export.cluster.keys.read()?;
+    let contents = Contents { selection, format: export.format, allows_loss: export.allow_loss };
+    let mut write =
+        |file: &File, at: &Path| export.cluster.write(&login, contents, file, at, &mut progress);
     let written = if is_piped {
         let out = std::io::stdout();
         ensure!(!out.is_terminal(), "standard output is a terminal: redirect it, or name a file");
@@ -184,6 +199,7 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let Written { version, keys, documents, libraries, index_commands, users, bytes, .. } = written;
     let mut warnings = written.warnings;
     progress.clear();
+    written.left_out.iter().for_each(|warning| warnings.add(None, warning));
     if documents > 0 {
         let reason = "only a server with a JSON module loads the file";
         warnings.add(None, &format!("{documents} keys are JSON documents: {reason}"));
@@ -283,14 +299,16 @@ impl Write for Counted<'_> {
 fn needed_version(
     backup: &Path,
     manifest: &Manifest,
-    format: Format,
-    allows_loss: bool,
+    Contents { selection, format, allows_loss }: Contents<'_>,
 ) -> anyhow::Result<u16> {
     let mut needed = Server::Redis7.version();
     let mut refused = Findings::new(Some("can't export"));
     let mut body = Vec::new();
     for shard in &manifest.shards {
         read_through(backup, &shard.file, &mut |_, _| (), &mut |item| {
+            if !selection.has(item.database(), item.key()) {
+                return Ok(());
+            }
             let mut losses_for = |server| {
                 body.clear();
                 item.serialize(server, &mut body).unwrap_or_default()
@@ -318,12 +336,11 @@ fn needed_version(
 }
 
 impl Cluster {
-    /// Writes the cluster's keys and functions to a file. The backup lies in `directory` meanwhile.
+    /// Writes the selected keys and the functions to a file. `directory` holds the backup.
     pub(super) fn write(
         &self,
         login: &Login,
-        format: Format,
-        allows_loss: bool,
+        contents: Contents<'_>,
         file: &File,
         directory: &Path,
         progress: &mut Progress,
@@ -337,13 +354,18 @@ impl Cluster {
             Some(dump) => Payload::open(&dump).context("a damaged dump")?.functions(usize::MAX)?,
             None => Vec::new(),
         };
+        let Contents { selection, format, .. } = contents;
         let server = format.server();
         progress.begin("choosing the format");
-        let version =
-            format.version(needed_version(backup.path(), &manifest, format, allows_loss)?);
+        let version = format.version(needed_version(backup.path(), &manifest, contents)?);
         let mut writer = Writer::new(Counted(file, 0), version);
-        if let Some(definitions) =
-            read_meta(backup.path(), &manifest)?.and_then(|it| it.encoded_indexes())
+        let RestoredMetadata { users, mut indexes, .. } =
+            read_metadata(backup.path(), &manifest, &[])?;
+        let mut warnings = Findings::new(Some("warning"));
+        let left_out = indexes.select(selection);
+        let is_selected = |name: &[u8]| indexes.definitions.contains_key(name);
+        if let Some(definitions) = read_meta(backup.path(), &manifest)?
+            .and_then(|it| it.encoded_indexes_where(is_selected))
         {
             writer.indexes(&definitions);
         }
@@ -351,13 +373,12 @@ impl Cluster {
             writer.functions(code);
         }
         let mut keys = 0;
-        let mut warnings = Findings::new(Some("warning"));
         let mut body = Vec::new();
         let mut documents = 0;
         for shard in &manifest.shards {
             read_through(backup.path(), &shard.file, &mut |_, _| (), &mut |item| {
                 // The key of a running `import --follow` is no data of the user.
-                if item.key() == MARKER {
+                if item.key() == MARKER || !selection.has(item.database(), item.key()) {
                     return Ok(());
                 }
                 body.clear();
@@ -376,7 +397,6 @@ impl Cluster {
             })?;
         }
         let Counted(_, bytes) = writer.finish().context(UNWRITABLE)?;
-        let RestoredMetadata { users, indexes, .. } = read_metadata(backup.path(), &manifest, &[])?;
         let index_commands = indexes.command_lines();
         let users = users.iter().map(|user| user.name.escape_ascii().to_string()).collect();
         Ok(Written {
@@ -385,6 +405,7 @@ impl Cluster {
             documents,
             libraries: codes.len(),
             index_commands,
+            left_out,
             users,
             bytes,
             warnings,

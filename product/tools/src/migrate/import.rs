@@ -5,38 +5,45 @@
 //! ordinary commands (`load.rs`), and last the search indexes. That copy is not atomic: after an
 //! interruption, `--replace` repeats it. `--follow` uses the same two steps for its snapshots
 //! (`follow/mod.rs`).
+//!
+//! With `--match` or `--db`, the cluster may serve other keys, and none of those is touched.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
+use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::rc::Rc;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
+use flotilla_access::User;
 use flotilla_cli::login::NodeLogin;
 use flotilla_cli::progress::{Progress, mib};
-use flotilla_rdb::{Key, Kind, Piece, Reader, Record};
+use flotilla_rdb::{Key, Reader, Record};
 use flotilla_server::wall_ms;
-use serde_json::json;
 
 use super::dataset::Dataset;
+use super::estimate::{Estimate, Scale};
 use super::evictions::Evictions;
 use super::filter::hash_of;
-use super::findings::Findings;
-use super::follow;
+use super::findings::{Consent, Findings, Skip, Unsupported};
 use super::live::Live;
 use super::load::Loader;
-use super::serialized::{Serialized, type_name};
-use super::source::{Source, SourceFile, Sources};
+use super::neighbours::{is_name_taken, libraries_in, present_keys};
+use super::report::{self, Check, Totals};
+use super::serialized::Serialized;
+use super::source::{Source, Sources};
+use super::{follow, users};
 use crate::arguments::Contact;
+use crate::capacity;
 use crate::indexes::Names;
 use crate::indexes::source::Found;
-use crate::indexes::target::Copier;
-use crate::restore::{Pipe, key_count};
-use crate::status::{look_at_founded, table};
+use crate::indexes::target::{Copier, names_outside};
+use crate::restore::Pipe;
+use crate::selection::{Selection, SelectionFlags};
+use crate::status::look_at_founded;
 
-/// The approximate bytes of a node's memory for a key, and for an element, besides their texts.
-const KEY_BYTES: usize = 8;
-const ELEMENT_BYTES: usize = 12;
+/// An estimate may be too high, and must not refuse data that fits. So only this part of it must
+/// fit, in percent.
+const CERTAIN_PERCENT: u64 = 90;
 
 /// `flotilla import`
 #[derive(Debug, Args)]
@@ -47,26 +54,33 @@ pub struct Import {
     contact: Contact,
     #[command(flatten)]
     login: NodeLogin,
-    /// Verify the sources, name the keys that would not fit, and estimate the memory; needs no
-    /// cluster
+    #[command(flatten)]
+    pub(super) keys: SelectionFlags,
+    /// Also copy the ACL users of a running source: those named, or else all but default. Users
+    /// that the cluster has stay as they are
+    #[arg(long, value_name = "NAMES", num_args = 0.., require_equals = true, value_delimiter = ',')]
+    users: Option<Vec<String>>,
+    /// Verify the sources, sum up what is unsupported, predict the memory, and name the commands of
+    /// a running source's clients that a cluster lacks; needs no cluster
     #[arg(long)]
     check: bool,
-    /// Import into a cluster that has keys, as after an interrupted import. Keys of the sources
-    /// replace keys of the same name, also those of an earlier source; other keys stay. With
-    /// --follow: trust the source, also if it has lost writes or a replica of it was promoted
+    /// Import into a cluster that has selected keys, as after an interrupted import. Keys of the
+    /// sources replace keys of the same name, also those of an earlier source; other keys stay.
+    /// With --follow: trust the source, also if it has lost writes or a replica of it was promoted,
+    /// and delete the selected keys that it lacks
     #[arg(long)]
     pub(super) replace: bool,
-    /// Leave out the keys, search indexes and data of modules that a cluster can't hold, instead
-    /// of importing nothing. With --cut-over: exit with 0 although writes were skipped
-    #[arg(long)]
-    pub(super) skip_unsupported: bool,
+    #[command(flatten)]
+    pub(super) skip: Consent,
     /// After the copy of a running server, apply its later writes until --cut-over. Meanwhile the
-    /// cluster refuses other writes. An interrupted import resumes when it is started again
+    /// cluster refuses other writes of the selected keys. An interrupted import resumes when it is
+    /// started again
     #[arg(long, conflicts_with = "check")]
     follow: bool,
     /// End --follow, from another terminal: wait until the source's writers have stopped and the
     /// lag is zero, then let the cluster take writes
     #[arg(long, conflicts_with_all = ["sources", "check", "replace", "follow"])]
+    #[arg(conflicts_with_all = ["patterns", "db", "users"])]
     cut_over: bool,
     /// Cut over at once, as when the source is lost
     #[arg(long, requires = "cut_over", conflicts_with = "sources")]
@@ -79,22 +93,17 @@ pub struct Import {
 /// The cluster that gets the data.
 pub(super) struct Target {
     loader: Loader,
-    evictions: Evictions,
-    pub(super) pipe: Pipe,
+    /// `None` if the cluster evicts none of the selected keys.
+    evictions: Option<Evictions>,
+    pipe: Pipe,
     /// Whether the import is one with `--follow`.
     follows: bool,
 }
 
-/// The totals of an import.
-#[derive(Default)]
-struct Totals {
-    /// The number of keys of each type.
-    kinds: BTreeMap<Kind, u64>,
-    expired_keys: u64,
-    /// The hashes of the libraries, which every master of a Redis Cluster has.
-    libraries: BTreeSet<u64>,
-    /// The estimated memory of one copy. Only a pass without a cluster computes it.
-    memory_bytes: u64,
+/// The receiver of a pass over a dataset.
+enum Sink<'a> {
+    Cluster(&'a mut Target),
+    Scale(&'a mut Scale),
 }
 
 /// Runs the subcommand.
@@ -109,103 +118,184 @@ pub fn run(import: &Import) -> anyhow::Result<ExitCode> {
 }
 
 impl Import {
-    /// Copies the sources as they are now.
+    /// Copies or checks the sources as they are now.
     pub(super) fn copy_once(&self) -> anyhow::Result<ExitCode> {
+        let selection = Rc::new(self.keys.read()?);
         let mut progress = Progress::new();
         // A cluster that is not ready must be known before a long copy, and may change during it.
-        let target = || (!self.check).then(|| Target::connect(self)).transpose();
-        target()?;
+        if !self.check {
+            Target::connect(self, &selection)?;
+        }
         let sources = self.from.open(&mut progress)?;
         let ask_servers = &|candidates: &Names| self.from.indexes(candidates);
-        let dataset = self.verify(&sources, ask_servers, &mut progress)?;
-        self.copy(&dataset, target()?, &mut progress)
+        let mut dataset = self.verify(&sources, &selection, ask_servers, &mut progress)?;
+        if self.check {
+            return self.report_check(&mut dataset, &mut progress);
+        }
+        self.make_room(&dataset, !self.replace, &mut progress)?;
+        self.copy(&dataset, Target::connect(self, &selection)?, &mut progress)
             .context("the import is incomplete; repeat it with --replace")?;
-        if !self.check && !dataset.modules.indexes.is_empty() {
+        if !dataset.modules.indexes.is_empty() {
             self.copy_indexes(&dataset, &mut progress)?;
         }
-        Ok(if self.accepts(&dataset) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(ExitCode::SUCCESS)
     }
 
     /// Creates the sources' search indexes and aliases, and waits for their builds.
     fn copy_indexes(&self, dataset: &Dataset, progress: &mut Progress) -> anyhow::Result<()> {
-        let pipe = &mut Target::reserved(self, 0, false)?.pipe;
+        let pipe = &mut self.pipe(0)?;
         let outcome = Copier::REPLACING.copy_and_build(&dataset.modules.indexes, pipe, progress);
         outcome.say_created(progress);
-        match outcome.check() {
-            Err(error) if self.skip_unsupported => progress.say(&format!("unsupported: {error}")),
-            checked => checked.context("the keys are imported, but not all search indexes")?,
-        }
-        Ok(())
+        let mut refused = Unsupported::new(dataset.selection.clone());
+        outcome.failed.iter().for_each(|loss| refused.add(Skip::Indexes, loss));
+        self.skip.check(&refused).context("the keys are imported, but not all search indexes")
     }
 
-    /// Reads the sources, and fails if they must not be imported. Without `--check`, also makes
-    /// sure that they fit, which may split the cluster's shards. `ask_servers` gets the names that
+    /// Reads the sources, and fails if they must not be imported. `ask_servers` gets the names that
     /// may be aliases, and returns the indexes of the running servers.
     pub(super) fn verify(
         &self,
         sources: &[Source],
+        selection: &Rc<Selection>,
         ask_servers: &dyn Fn(&Names) -> anyhow::Result<Vec<Found>>,
         progress: &mut Progress,
     ) -> anyhow::Result<Dataset> {
-        let mut dataset = Dataset::verify(sources, Findings::new(Some("warning")), progress)?;
+        let warnings = Findings::new(Some("warning"));
+        let mut dataset = Dataset::verify(sources, selection, warnings, progress)?;
         let answers = ask_servers(&dataset.modules.candidates)?;
         dataset.modules.add_answers(answers, &mut dataset.warnings);
-        for loss in &dataset.modules.unsupported {
-            dataset.unsupported.findings.add(None, loss);
+        dataset.modules.select(selection, &mut dataset.warnings);
+        if !self.check && !selection.is_all() {
+            self.spare_neighbours(&mut dataset)?;
         }
+        let Dataset { modules, unsupported, .. } = &mut dataset;
+        modules.unsupported.iter().for_each(|loss| unsupported.add(Skip::Indexes, loss));
+        modules.foreign.iter().for_each(|loss| unsupported.add(Skip::Modules, loss));
+        dataset.users = self.read_users(unsupported)?;
         ensure!(
             dataset.shared_keys == 0 || self.replace,
             "{} keys, named above, are in several sources, so nothing is imported. To keep the \
              last source's values, pass --replace",
             dataset.shared_keys
         );
-        let has_changed =
-            |file: &&SourceFile| file.scanned.as_ref().is_some_and(|it| it.has_changed);
-        if let Some(file) = sources.iter().flatten().find(has_changed) {
+        if self.check {
+            return Ok(dataset);
+        }
+        for file in sources.iter().flatten() {
+            let has_changed = file.scanned.as_ref().is_some_and(|it| it.has_changed);
             ensure!(
-                self.check || self.skip_unsupported,
+                !has_changed || self.skip.covers(Skip::Scan, false),
                 "nothing was imported: {} has taken writes during the scan, so keys may be missing \
-                 or of different times. Stop the writers, or pass --skip-unsupported",
+                 or of different times. Stop the writers, or pass --skip-unsupported=scan",
                 file.name
             );
         }
-        ensure!(
-            self.accepts(&dataset) || self.check,
-            "nothing was imported: {} keys or other items, named above, are unsupported. Remove \
-             them from the source, or pass --skip-unsupported",
-            dataset.unsupported.findings.count
-        );
-        if !self.check {
-            let totals = copy(&dataset, None, wall_ms(), progress)?;
-            // The estimate may be a quarter too high, and must not refuse data that fits. So the
-            // check takes four fifths.
-            let bytes = totals.memory_bytes / 5 * 4;
-            // Only a plain import knows the cluster to be empty and idle, and may split it.
-            let shards_min = if self.follow || self.replace { None } else { Some(1) };
-            crate::capacity::prepare(
-                &self.contact.at,
-                &self.login.read()?,
-                bytes,
-                shards_min,
-                progress,
-            )?;
-        }
+        self.skip.check(&dataset.unsupported).context("nothing was imported")?;
         Ok(dataset)
     }
 
-    /// Writes a dataset to the cluster, or else only measures it, and prints the totals.
+    /// Leaves out the libraries and indexes whose names the cluster's other workloads use.
+    fn spare_neighbours(&self, dataset: &mut Dataset) -> anyhow::Result<()> {
+        let pipe = &mut self.pipe(0)?;
+        let present = libraries_in(&pipe.ask(&[b"FUNCTION", b"DUMP"])?)?;
+        for code in dataset.libraries.iter().filter(|code| is_name_taken(code, &present)) {
+            dataset.unsupported.add_library(code, "the cluster has other code under this name");
+        }
+        let modules = &mut dataset.modules;
+        if !modules.indexes.is_empty() {
+            let losses = modules.indexes.yield_to(&names_outside(&dataset.selection, pipe)?);
+            modules.unsupported.extend(losses);
+        }
+        Ok(())
+    }
+
+    /// The users that `--users` asks for.
+    pub(super) fn read_users(&self, unsupported: &mut Unsupported) -> anyhow::Result<Vec<User>> {
+        let Some(names) = &self.users else { return Ok(Vec::new()) };
+        let [server] = &self.from.servers()?[..] else {
+            bail!("--users needs exactly one redis:// or rediss:// source: files have no users")
+        };
+        users::pick(server.users()?, names, unsupported)
+    }
+
+    /// Fails unless the dataset fits into the cluster, and may split its shards for that. `is_new`
+    /// says that the cluster has none of the selected keys.
+    pub(super) fn make_room(
+        &self,
+        dataset: &Dataset,
+        is_new: bool,
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
+        let (_, estimate) = measure(dataset, progress)?;
+        let certain = |bytes: u64| bytes / 100 * CERTAIN_PERCENT;
+        let at = &self.contact.at;
+        let login = self.login.read()?;
+        // Only a plain import of all keys knows the cluster to be empty and idle, and may split it.
+        let is_alone = is_new && !self.follow && dataset.selection.is_all();
+        capacity::prepare(at, &login, certain(estimate.bytes()), is_alone.then_some(1), progress)?;
+        let databases =
+            estimate.databases.keys().map(|it| (*it, certain(estimate.of_database(*it))));
+        let addition = is_new.then(|| certain(estimate.bytes()));
+        capacity::check_beside_others(at, &login, &databases.collect(), addition)
+    }
+
+    /// Prints the result of `--check`.
+    fn report_check(
+        &self,
+        dataset: &mut Dataset,
+        progress: &mut Progress,
+    ) -> anyhow::Result<ExitCode> {
+        let (totals, memory) = measure(dataset, progress)?;
+        let mut missing_commands = BTreeMap::new();
+        for server in self.from.servers()? {
+            if let Err(error) = server.count_missing_commands(&mut missing_commands) {
+                let warning =
+                    format!("the commands of the source's clients are unknown: {error:#}");
+                dataset.warnings.add(None, &warning);
+            }
+        }
+        progress.clear();
+        self.print(dataset, &totals, Some(&Check { memory, missing_commands }))?;
+        self.skip.check(&dataset.unsupported).map(|()| ExitCode::SUCCESS)
+    }
+
+    /// Writes a dataset to the cluster, and prints the totals.
     pub(super) fn copy(
         &self,
         dataset: &Dataset,
-        target: Option<Target>,
+        mut target: Target,
         progress: &mut Progress,
     ) -> anyhow::Result<()> {
         // With `--follow`, expired keys are copied too: the stream may extend an expiry that has
         // passed by now.
-        let now_ms = if target.as_ref().is_some_and(|it| it.follows) { 0 } else { wall_ms() };
-        let totals = copy(dataset, target, now_ms, progress);
+        let now_ms = if target.follows { 0 } else { wall_ms() };
+        let totals = pass(dataset, &mut Sink::Cluster(&mut target), now_ms, progress);
         progress.clear();
-        print(self, dataset, &totals?)
+        let totals = totals?;
+        target.loader.finish()?;
+        target.evictions.map_or(Ok(()), |evictions| evictions.check())?;
+        users::copy(&dataset.users, &mut target.pipe, progress)?;
+        self.print(dataset, &totals, None)
+    }
+
+    fn print(
+        &self,
+        dataset: &Dataset,
+        totals: &Totals,
+        check: Option<&Check>,
+    ) -> anyhow::Result<()> {
+        let print = if self.json { report::print_json } else { report::print };
+        print(dataset, totals, check)
+    }
+
+    /// A connection to the cluster, as the importer with this token, or with 0 as any client.
+    /// Reserves nothing itself: `follow/marker.rs` makes the cluster demand the token.
+    pub(super) fn pipe(&self, token: u64) -> anyhow::Result<Pipe> {
+        let login = self.login.read()?;
+        let view = look_at_founded(&self.contact.at, &login)?;
+        let addresses = view.nodes.iter().map(|node| node.address.clone()).collect();
+        let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);
+        Ok(Pipe::new(addresses, login, first).with_token(Some(token)))
     }
 
     /// A node of the cluster, as a server that can be copied.
@@ -215,36 +305,39 @@ impl Import {
         let node = view.nodes.iter().find(|node| node.up && node.ready);
         Ok(Live::with_login(node.context("no node is ready")?.address.clone(), login))
     }
-
-    /// Whether the user wants the import with what the dataset leaves out.
-    fn accepts(&self, dataset: &Dataset) -> bool {
-        dataset.unsupported.findings.count == 0 || self.skip_unsupported
-    }
 }
 
 impl Target {
-    /// Connects as the importer with this token, or with 0 as any client. Reserves nothing itself:
-    /// `follow/marker.rs` makes the cluster refuse all writes without the token.
-    /// `is_empty` says that the cluster has none of the keys to come.
-    pub(super) fn reserved(import: &Import, token: u64, is_empty: bool) -> anyhow::Result<Self> {
+    /// Connects like [`Import::pipe`]. `is_empty` says that the cluster has none of the keys to
+    /// come.
+    pub(super) fn new(
+        import: &Import,
+        selection: &Selection,
+        token: u64,
+        is_empty: bool,
+    ) -> anyhow::Result<Self> {
         let login = import.login.read()?;
         let view = look_at_founded(&import.contact.at, &login)?;
-        let addresses = view.nodes.iter().map(|node| node.address.clone()).collect();
-        let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);
-        let pipe = Pipe::new(addresses, login.clone(), first).with_token(token);
-        let loader = Loader::new(&view, &login, None, is_empty, token);
-        Ok(Self { loader, evictions: Evictions::watch(&view, &login), pipe, follows: token > 0 })
+        let loader = Loader::new(&view, &login, None, is_empty, Some(token));
+        let follows = token > 0;
+        // A cluster evicts no key that follows a server.
+        let evictions = if follows { None } else { Evictions::watch(&view, &login, selection) };
+        Ok(Self { loader, evictions, pipe: import.pipe(token)?, follows })
     }
 
-    /// Connects as any client. Fails if the cluster has keys, unless `--replace` is given.
-    fn connect(import: &Import) -> anyhow::Result<Self> {
-        let mut target = Self::reserved(import, 0, !import.replace)?;
-        let keys = if import.replace { 0 } else { key_count(&mut target.pipe)? };
-        ensure!(
-            keys == 0,
-            "the cluster holds {keys} keys. To add to them, or to repeat an interrupted import, \
-             pass --replace, which overwrites keys of the same name"
-        );
+    /// Connects as any client. Fails if the cluster has selected keys, unless `--replace` is given.
+    fn connect(import: &Import, selection: &Selection) -> anyhow::Result<Self> {
+        // The clients of a cluster in use may write a selected key at any time.
+        let is_empty = !import.replace && selection.is_all();
+        let mut target = Self::new(import, selection, 0, is_empty)?;
+        if !import.replace
+            && let Some(present) = present_keys(selection, &mut target.pipe)?
+        {
+            bail!(
+                "{present}. To add to them, or to repeat an interrupted import, pass --replace, \
+                 which overwrites keys of the same name; or select other keys with --match or --db"
+            );
+        }
         Ok(target)
     }
 
@@ -257,10 +350,26 @@ impl Target {
     }
 }
 
+impl Sink<'_> {
+    fn key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+        match self {
+            Self::Cluster(target) => target.loader.key(key, Serialized::File(reader)),
+            Self::Scale(scale) => scale.add(key, reader),
+        }
+    }
+}
+
+/// Counts the keys that have not expired, and predicts their memory.
+fn measure(dataset: &Dataset, progress: &mut Progress) -> anyhow::Result<(Totals, Estimate)> {
+    let mut scale = Scale::new();
+    let totals = pass(dataset, &mut Sink::Scale(&mut scale), wall_ms(), progress)?;
+    Ok((totals, scale.finish(dataset, progress)?))
+}
+
 /// Writes or measures the functions, and the keys that have not expired at `now_ms`.
-fn copy(
+fn pass(
     dataset: &Dataset,
-    mut target: Option<Target>,
+    sink: &mut Sink<'_>,
     now_ms: u64,
     progress: &mut Progress,
 ) -> anyhow::Result<Totals> {
@@ -282,74 +391,17 @@ fn copy(
             }
             Record::Key(key) => {
                 *totals.kinds.entry(key.kind).or_default() += 1;
-                match &mut target {
-                    Some(target) => target.loader.key(&key, Serialized::File(reader))?,
-                    None => totals.memory_bytes += memory_bytes(&key, reader)? as u64,
-                }
+                sink.key(&key, reader)?;
             }
             Record::Functions(code) => {
                 totals.libraries.insert(hash_of(&code));
-                target.as_mut().map_or(Ok(()), |target| target.library(&code))?;
+                if let Sink::Cluster(target) = sink {
+                    target.library(&code)?;
+                }
             }
             Record::ModuleData(_) => {}
         }
         Ok(())
     })?;
-    if let Some(mut target) = target {
-        target.loader.finish()?;
-        target.evictions.check()?;
-    }
     Ok(totals)
-}
-
-/// Estimates the memory that a key takes in a replica. A sorted set stores its members twice.
-fn memory_bytes(key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<usize> {
-    let mut bytes = KEY_BYTES + key.name.len();
-    reader.value(&mut |piece| {
-        let copies = if matches!(piece, Piece::Scored(..)) { 2 } else { 1 };
-        bytes += copies * (ELEMENT_BYTES + piece.text_bytes());
-    })?;
-    Ok(bytes)
-}
-
-impl Totals {
-    fn keys(&self) -> u64 {
-        self.kinds.values().sum()
-    }
-}
-
-fn print(import: &Import, dataset: &Dataset, totals: &Totals) -> anyhow::Result<()> {
-    let mut out = std::io::stdout().lock();
-    let kinds = totals.kinds.iter().map(|(kind, count)| (type_name(*kind), *count));
-    let keys = totals.keys();
-    let unsupported = &dataset.unsupported.findings;
-    if import.json {
-        let summary = json!({
-            "keys": keys,
-            "types": kinds.collect::<BTreeMap<_, _>>(),
-            "expired_keys": totals.expired_keys,
-            "function_libraries": totals.libraries.len(),
-            "replayed_commands": dataset.commands,
-            "memory_bytes": import.check.then_some(totals.memory_bytes),
-            "unsupported": unsupported,
-            "warnings": dataset.warnings,
-        });
-        return Ok(writeln!(out, "{}", serde_json::to_string_pretty(&summary)?)?);
-    }
-    let mut table = table(["type", "keys"]);
-    table.add_rows(kinds.map(|(name, count)| [name.to_owned(), count.to_string()]));
-    writeln!(
-        out,
-        "{table}\n\n{} {keys} keys and {} function libraries; {} expired keys, {} unsupported, {} \
-         warnings",
-        if import.check { "would import" } else { "imported" },
-        totals.libraries.len(),
-        totals.expired_keys,
-        unsupported.count,
-        dataset.warnings.count
-    )?;
-    if import.check {
-        writeln!(out, "one copy of the data takes about {} of memory", mib(totals.memory_bytes))?;
-    }
-    Ok(())
 }

@@ -33,6 +33,7 @@ use clap::Args;
 use flotilla_cli::client::{Client, Stream};
 use flotilla_cli::login::{Login, first_answer};
 use flotilla_cli::progress::{Progress, mib};
+use flotilla_kv::command::by_full_name;
 use flotilla_resp::Value;
 use flotilla_server::{TlsClient, Trust};
 use flotilla_shard::{SLOTS, partitions};
@@ -64,7 +65,7 @@ const NEW_IDS: [&str; 2] = ["capa", "psync2"];
 const ALL_SLOTS: [&str; 2] = ["capa", "all-slots"];
 /// Valkey 9 sends its own types only to its own version, and Flotilla needs the last option.
 const FORMATS: [[&str; 2]; 3] =
-    [["capa", "eof"], ["version", "9.1.0"], ["capa", "any-rdb-version"]];
+    [["capa", "eof"], ["version", "9.2.0"], ["capa", "any-rdb-version"]];
 
 /// The login and TLS flags for a source
 #[derive(Debug, Args)]
@@ -166,12 +167,14 @@ pub(super) struct Offsets {
     info: String,
     /// The server's last count of changes.
     changes: String,
+    /// The server's last count of evicted keys.
+    evictions: String,
 }
 
 impl Live {
     pub(super) fn new(url: &Url, flags: &SourceLogin) -> anyhow::Result<Self> {
         if !url.database.is_empty() {
-            let notice = "ignoring the URL's database number: all databases of the source are read";
+            let notice = "ignoring the URL's database number: only --db selects a database";
             Progress::new().say(notice);
         }
         Ok(Self::with_login(url.address.clone(), flags.read(url)?))
@@ -261,6 +264,34 @@ impl Live {
         read().with_context(|| format!("can't read the search indexes of {address}"))
     }
 
+    /// Opens a connection to a master.
+    pub(super) fn client(&self, address: &str) -> anyhow::Result<Client> {
+        self.at(address).connect(PATIENCE)
+    }
+
+    /// The reply to `ACL LIST`.
+    pub(super) fn users(&self) -> anyhow::Result<Value> {
+        self.client(&self.any_master())?.command(&[b"ACL", b"LIST"])
+    }
+
+    /// Adds the calls of each command in the masters' statistics that a cluster lacks.
+    pub(super) fn count_missing_commands(
+        &self,
+        calls: &mut BTreeMap<String, u64>,
+    ) -> anyhow::Result<()> {
+        for address in self.masters()?.keys() {
+            for line in info(&mut self.client(address)?, b"commandstats")?.lines() {
+                let Some((name, count)) = calls_in(line) else { continue };
+                if count > 0 && by_full_name(name.as_bytes()).is_none() {
+                    *calls
+                        .entry(name.to_uppercase().replace('|', " ").escape_debug().to_string())
+                        .or_default() += count;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Opens a connection for a master's offsets, and asks once.
     pub(super) fn offsets(&self, address: &str) -> anyhow::Result<Offsets> {
         Offsets::over(self.at(address).connect(QUICK_ANSWER)?)
@@ -297,6 +328,7 @@ impl Offsets {
             last: 0,
             info: String::new(),
             changes: String::new(),
+            evictions: String::new(),
         };
         offsets.ask().map(|_| offsets)
     }
@@ -318,6 +350,14 @@ impl Offsets {
         let info = info(&mut self.client, b"persistence")?;
         let changes = field(&info, "rdb_changes_since_last_save");
         Ok(std::mem::replace(&mut self.changes, changes.to_owned()) != changes)
+    }
+
+    /// Whether the server has evicted keys since the last call.
+    pub(super) fn has_new_evictions(&mut self) -> anyhow::Result<bool> {
+        let info = info(&mut self.client, b"stats")?;
+        let evictions = field(&info, "evicted_keys");
+        let before = std::mem::replace(&mut self.evictions, evictions.to_owned());
+        Ok(!before.is_empty() && before != evictions)
     }
 
     /// The version of a Flotilla cluster's search indexes, whose changes are not in its stream.
@@ -573,6 +613,12 @@ pub(super) fn info(client: &mut Client, section: &[u8]) -> anyhow::Result<String
         }
         other => bail!("INFO failed: {}", for_people(&other)),
     }
+}
+
+/// The command and its calls in a line of `INFO commandstats`.
+fn calls_in(line: &str) -> Option<(&str, u64)> {
+    let (name, counts) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+    Some((name, counts.split(',').next()?.parse().ok()?))
 }
 
 /// Whether a server is a Flotilla cluster in which a search index was ever created.

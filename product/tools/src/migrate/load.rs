@@ -96,7 +96,7 @@ impl Loader {
         login: &Login,
         count: Option<usize>,
         is_empty: bool,
-        token: u64,
+        token: Option<u64>,
     ) -> Self {
         let addresses: Vec<_> = view.nodes.iter().map(|node| node.address.clone()).collect();
         let shards: Vec<_> = view.shards.iter().filter(|shard| !shard.ranges.is_empty()).collect();

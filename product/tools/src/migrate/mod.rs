@@ -5,10 +5,12 @@
 //! | files, standard input and live servers become files that can be read several times | `source`, `live` |
 //! | a first pass verifies the files, and names the keys that a cluster can't hold | `dataset`, `findings` |
 //! | the commands of an append-only file become a snapshot | `replay`, `skipped` |
+//! | the memory is predicted, and other workloads of the cluster are spared | `estimate`, `neighbours` |
 //! | each key of the snapshots becomes commands, which are safe to repeat | `serialized`, `load` |
 //! | a live server's later writes are applied exactly once | `follow` |
 //!
-//! An export converts a backup into a snapshot. A comparison reads the snapshots of both sides.
+//! An export converts a backup into a snapshot. A comparison reads the snapshots of both sides,
+//! and with `--follow` then the `dumps` of the keys that change.
 
 pub mod compare;
 pub mod export;
@@ -19,16 +21,21 @@ pub(crate) mod serialized;
 
 pub(crate) mod buckets;
 mod dataset;
+mod dumps;
+mod estimate;
 mod evictions;
 pub(crate) mod filter;
 mod findings;
 mod follow;
 mod live;
 mod modules;
+mod neighbours;
 pub(crate) mod replay;
+mod report;
 mod scan;
 mod skipped;
 mod source;
+mod users;
 
 use std::fs::File;
 

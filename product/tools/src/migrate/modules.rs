@@ -4,8 +4,8 @@
 //! The first pass over the sources (`dataset.rs`) notes each module's record here. The search
 //! module's record is opaque: it only shows that there are indexes, and which texts may be aliases.
 //! The definitions come from the server's replies afterwards (`indexes/source.rs`). Nothing is
-//! dropped silently: whatever the cluster does not get has a sentence in `unsupported`, or a
-//! warning.
+//! dropped silently: whatever the cluster does not get has a sentence in `unsupported` or
+//! `foreign`, or a warning.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,12 @@ use super::findings::Findings;
 use super::source::SourceFile;
 use crate::indexes::source::Found;
 use crate::indexes::{Indexes, Names};
+use crate::selection::Selection;
 
 /// The types under which the search module stores its indexes and its dictionaries.
 const INDEXES_TYPE: &str = "ft_index0";
+/// The type under which valkey-search stores its indexes, which have no aliases.
+const VALKEY_INDEXES_TYPE: &str = "Vk-Search";
 const DICTIONARIES_TYPE: &str = "scdtype00";
 const NEEDS_SERVER: &str = "only a running source passes indexes on";
 
@@ -33,8 +36,10 @@ pub(super) struct Modules {
     pub(super) candidates: Names,
     /// The indexes and aliases that the cluster gets.
     pub(super) indexes: Indexes,
-    /// A sentence on each thing that the cluster does not get.
+    /// A sentence on each index, or part of one, that the cluster does not get.
     pub(super) unsupported: BTreeSet<String>,
+    /// A sentence on any other data of a module.
+    pub(super) foreign: BTreeSet<String>,
 }
 
 impl Modules {
@@ -65,8 +70,16 @@ impl Modules {
                 "too much data with its search indexes, so aliases may be missing".to_owned()
             }
             INDEXES_TYPE => format!("search indexes, such as {first}: {NEEDS_SERVER}"),
+            VALKEY_INDEXES_TYPE if file.is_of_server => {
+                self.has_served_indexes = true;
+                return;
+            }
+            VALKEY_INDEXES_TYPE => format!("search indexes: {NEEDS_SERVER}"),
             DICTIONARIES_TYPE => format!("dictionaries of FT.DICTADD, such as {first}"),
-            _ => format!("data of the module type {name}"),
+            _ => {
+                self.foreign.insert(format!("{} has data of the module type {name}", file.name));
+                return;
+            }
         };
         self.unsupported.insert(format!("{} has {loss}", file.name));
     }
@@ -76,6 +89,16 @@ impl Modules {
         let name = &file.name;
         let loss = format!("{name} has commands that change search indexes: {NEEDS_SERVER}");
         self.unsupported.insert(loss);
+    }
+
+    /// Keeps the indexes of the selected keys, and warns of those that cover them only in part.
+    pub(super) fn select(&mut self, selection: &Selection, warnings: &mut Findings) {
+        for warning in self.indexes.select(selection) {
+            warnings.add(None, &warning);
+        }
+        if !selection.has_database(0) {
+            self.unsupported.clear();
+        }
     }
 
     /// Notes what the running servers have said about their indexes, after their snapshots.

@@ -39,7 +39,8 @@ pub(super) fn has_foreign_key(args: Args<'_>, slots: &Slots) -> bool {
     keys.into_iter().flatten().any(|(_, key)| !has_key(slots, key))
 }
 
-fn has_key(slots: &Slots, key: &[u8]) -> bool {
+/// Whether a key is in these slots.
+pub(super) fn has_key(slots: &Slots, key: &[u8]) -> bool {
     let slot = i64::from(slot_of(key).0);
     let at = slots.partition_point(|(_, last)| *last < slot);
     slots.get(at).is_some_and(|(first, _)| *first <= slot)

@@ -42,6 +42,9 @@ const FILTER_BYTES: usize = 4 << 20;
 /// The way around any command that the replay can't execute.
 const USE_SNAPSHOT: &str = "use an RDB file, which needs no command replay";
 
+/// The warning for keys that Redis's `BLESS` has marked.
+pub(super) const BLESSING_IS_LOST: &str = "keys lose the protection from eviction of BLESS";
+
 /// A summary of a source's commands.
 pub(crate) struct Log {
     /// The number of commands in all files. An unfinished transaction does not count.
@@ -56,10 +59,14 @@ pub(crate) struct Log {
     linked: KeyFilter,
     /// Whether a command changes a search index.
     pub(super) changes_indexes: bool,
+    /// Whether a command is a `BLESS`.
+    pub(super) blesses: bool,
 }
 
-/// The commands that change indexes. Redis's module logs the forms with an underscore.
-const INDEX_CHANGES: [&[u8]; 14] = [
+/// The commands that change indexes. Redis's module logs the forms with an underscore, and
+/// valkey-search in a cluster logs the first one.
+const INDEX_CHANGES: [&[u8]; 15] = [
+    b"ft.internal_update",
     b"ft.create",
     b"ft._createifnx",
     b"ft.alter",
@@ -109,6 +116,8 @@ impl<'a> Step<'a> {
             b"multi" => return Self::Begin,
             b"exec" => return Self::Commit,
             b"script" | b"ping" | b"publish" | b"spublish" | b"replconf" => return Self::Nothing,
+            // A cluster has no protection from eviction for single keys; see [`BLESSING_IS_LOST`].
+            b"bless" => return Self::Nothing,
             _ if is_among(args, &INDEX_CHANGES) && !deletes_indexed_keys(args) => {
                 return Self::Indexes;
             }
@@ -173,7 +182,15 @@ pub(crate) fn is_among(args: Args<'_>, names: &[&[u8]]) -> bool {
 impl Log {
     pub(crate) fn new() -> Self {
         let [touched, linked] = [FILTER_BYTES; 2].map(KeyFilter::new);
-        Self { commands: 0, counts: Vec::new(), bytes: 0, touched, linked, changes_indexes: false }
+        Self {
+            commands: 0,
+            counts: Vec::new(),
+            bytes: 0,
+            touched,
+            linked,
+            changes_indexes: false,
+            blesses: false,
+        }
     }
 
     /// Notes the keys of a command, and returns the command's role.
@@ -225,6 +242,7 @@ impl Log {
         let mut is_in_transaction = false;
         while let Some(command) = commands.next_with(ArgsBuf::from_slices)? {
             progress.show(|| format!("verifying commands: {}", mib(commands.offset())));
+            self.blesses |= is_among(command.as_args(), &[b"bless"]);
             match self.note(command.as_args()) {
                 Step::Begin => is_in_transaction = true,
                 Step::Commit => is_in_transaction = false,

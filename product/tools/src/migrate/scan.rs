@@ -15,6 +15,7 @@ use flotilla_resp::{Value, encode_command};
 use flotilla_server::wall_ms;
 
 use super::live::{array, field, info};
+use super::neighbours::libraries_in;
 use super::source::SourceFile;
 use super::{temporary_file, temporary_trouble};
 use crate::print::for_people;
@@ -22,7 +23,7 @@ use crate::print::for_people;
 /// The number of keys per `SCAN`.
 const PAGE_KEYS: &[u8] = b"500";
 /// The error of an expiry time that comes from `PTTL`, in milliseconds.
-const TTL_ERROR_MS: u64 = 2_000;
+pub(super) const TTL_ERROR_MS: u64 = 2_000;
 /// The RDB version in the header of a copy from Redis.
 const REDIS_VERSION: u16 = 12;
 
@@ -47,9 +48,7 @@ pub(super) fn copy(
     let is_valkey = server.contains("valkey_version:");
     // Readers of the file need only the dialect of this version.
     let version = if is_valkey { flotilla_rdb::VALKEY_VERSION } else { REDIS_VERSION };
-    // `ERR` means that the server lacks the command. Whether the key exists does not matter.
-    let probe = client.command(&[b"PEXPIRETIME", b"k"])?;
-    let is_exact = !probe.as_error().is_some_and(|error| error.starts_with("ERR"));
+    let is_exact = has_expiry_times(&mut client)?;
     let mut scan = Scan { writer: Writer::new(file, version), client, is_exact, keys: 0 };
     let changes_before = scan.changes()?;
     let functions_refusal = scan.functions()?;
@@ -77,6 +76,13 @@ pub(super) fn copy(
     Ok(file)
 }
 
+/// Whether a server has `PEXPIRETIME`.
+pub(super) fn has_expiry_times(client: &mut Client) -> anyhow::Result<bool> {
+    // `ERR` means that the server lacks the command. Whether the key exists does not matter.
+    let probe = client.command(&[b"PEXPIRETIME", b"k"])?;
+    Ok(!probe.as_error().is_some_and(|error| error.starts_with("ERR")))
+}
+
 /// A copy by `SCAN` and `DUMP`. A key may be found twice.
 struct Scan {
     client: Client,
@@ -97,10 +103,8 @@ impl Scan {
     /// Copies the function libraries. Returns the server's error if it may have some, and refuses.
     fn functions(&mut self) -> anyhow::Result<Option<String>> {
         let reply = self.client.command(&[b"FUNCTION", b"DUMP"])?;
-        if let Value::Bulk(dump) = &reply {
-            let payload = Payload::open(dump).context("the dump of the functions is damaged")?;
-            // The code may be compressed, so it may take 256 times the dump's size.
-            payload.functions(dump.len() << 8)?.iter().for_each(|it| self.writer.functions(it));
+        if let Value::Bulk(_) = reply {
+            libraries_in(&reply)?.iter().for_each(|it| self.writer.functions(it));
             return Ok(None);
         }
         let error = reply.as_error().unwrap_or_default();

@@ -9,11 +9,11 @@ use flotilla_kv::Args;
 use flotilla_kv::command::resolve;
 use flotilla_kv::keyspace::DATABASES;
 
-use super::findings::{DatabaseKey, Unsupported};
+use super::findings::{DatabaseKey, Skip, Unsupported};
 use super::replay::{Step, deletes_indexed_keys, is_among};
 
 /// Commands that Flotilla lacks, and that write only their first argument.
-const WITH_ONE_KEY: [&[u8]; 11] = [
+const WITH_ONE_KEY: [&[u8]; 22] = [
     b"ardel",
     b"ardelrange",
     b"arinsert",
@@ -21,7 +21,18 @@ const WITH_ONE_KEY: [&[u8]; 11] = [
     b"arring",
     b"arseek",
     b"arset",
+    b"bitconvert",
+    b"phdel",
+    b"phmset",
+    b"phpathdel",
+    b"phset",
     b"restore-asking",
+    b"saddex",
+    b"sexpire",
+    b"sexpireat",
+    b"spersist",
+    b"spexpire",
+    b"spexpireat",
     b"vadd",
     b"vrem",
     b"vsetattr",
@@ -52,10 +63,10 @@ pub(super) fn keys_of(args: Args<'_>) -> Vec<&[u8]> {
 pub(super) fn reject(args: Args<'_>, database: u64, reason: &str, unsupported: &mut Unsupported) {
     let places = places_of(args, database);
     if places.is_empty() {
-        unsupported.findings.add(None, reason);
+        unsupported.add(Skip::Writes, reason);
     }
     for place in places {
-        unsupported.add_key(place, reason);
+        unsupported.add_key(place, Skip::Writes, "key of an unsupported write", reason);
     }
 }
 
@@ -85,7 +96,7 @@ pub(super) fn hides_its_keys(args: Args<'_>) -> bool {
 }
 
 /// The keys of a command that runs in `database`, each with its own database.
-fn places_of(args: Args<'_>, database: u64) -> Vec<DatabaseKey<'_>> {
+pub(super) fn places_of(args: Args<'_>, database: u64) -> Vec<DatabaseKey<'_>> {
     let mut places: Vec<_> = keys_of(args).into_iter().map(|key| (database, key)).collect();
     if is_among(args, &[b"move"]) {
         places.extend(args.get(2).and_then(number).zip(args.get(1)));
@@ -99,7 +110,7 @@ fn places_of(args: Args<'_>, database: u64) -> Vec<DatabaseKey<'_>> {
 }
 
 /// The databases of a `SWAPDB`; none for any other command.
-fn swapped_databases(args: Args<'_>) -> impl Iterator<Item = u64> {
+pub(super) fn swapped_databases(args: Args<'_>) -> impl Iterator<Item = u64> {
     let count = if is_among(args, &[b"swapdb"]) { 2 } else { 0 };
     args.iter().skip(1).take(count).filter_map(number)
 }

@@ -101,10 +101,8 @@ impl Sources {
     /// Asks the sources that are running servers for their search indexes.
     pub(super) fn indexes(&self, candidates: &Names) -> anyhow::Result<Vec<Found>> {
         let mut answers = Vec::new();
-        for mut url in self.sources.iter().filter_map(|path| Url::parse(path.to_str()?)) {
-            // The copy of the keys has already said that the number is ignored.
-            url.database.clear();
-            let found = Live::new(&url, &self.source_login)?.indexes(candidates);
+        for server in self.servers()? {
+            let found = server.indexes(candidates);
             // The user may consent to an import of the keys alone.
             answers.push(found.unwrap_or_else(|error| Found {
                 unsupported: vec![format!("{error:#}")],
@@ -112,6 +110,14 @@ impl Sources {
             }));
         }
         Ok(answers)
+    }
+
+    /// The sources that are running servers.
+    pub(super) fn servers(&self) -> anyhow::Result<Vec<Live>> {
+        let urls = self.sources.iter().filter_map(|path| Url::parse(path.to_str()?));
+        // The copy of the keys has already said that the database's number is ignored.
+        urls.map(|url| Live::new(&Url { database: String::new(), ..url }, &self.source_login))
+            .collect()
     }
 
     /// The source of `--follow`.

@@ -69,7 +69,7 @@ pub(super) fn run(
     let view = look_at_founded(&restore.at, &login)?;
     // An interrupted run may have left temporary keys, which the loader must replace.
     let is_empty = false;
-    let loader = Loader::new(&view, &login, Some(restore.connections.into()), is_empty, 0);
+    let loader = Loader::new(&view, &login, Some(restore.connections.into()), is_empty, None);
     let addresses = super::addresses(&restore.at, &login)?;
     if !restore.dry_run {
         super::marker::check_no_other(&addresses, &login, None)?;

@@ -37,11 +37,7 @@ impl LiveIndexes {
         if selection.has_database(0) {
             others = contents.indexes()?;
         }
-        let whole = others.definitions.iter().filter(|(_, definition)| {
-            definition.prefixes().iter().all(|prefix| selection.has_all_under(prefix))
-        });
-        let whole: Names = whole.map(|(name, _)| name.clone()).collect();
-        let selected = others.split_off(|name| whole.contains(name));
+        let selected = others.split_off_within(selection);
         let is_before_flush = contents.moment.as_ref().is_some_and(|it| it.is_before_flush);
         Ok(Self { selected, others, is_before_flush, has_all_keys: selection.has_all_under(b"") })
     }

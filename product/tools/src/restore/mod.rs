@@ -56,7 +56,6 @@ use crate::backup::RestoredMetadata;
 use crate::indexes::target::Copier;
 use crate::migrate::load::Loader;
 use crate::migrate::serialized::Serialized;
-use crate::selection::Selection;
 use crate::status::look_at_founded;
 
 /// The least memory that a key takes besides its name and value.
@@ -65,7 +64,7 @@ const KEY_BYTES: u64 = 12;
 /// Runs the subcommand.
 pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
-    let selection = Selection::new(&restore.patterns, restore.db)?;
+    let selection = crate::selection::of(&restore.patterns, restore.db)?;
     let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     let mut contents =
         Contents::read(&Store::open(&restore.from)?, wanted(restore)?, &mut progress)
@@ -224,7 +223,7 @@ impl Task<'_> {
     /// of them.
     fn write(&self, is_empty: bool, progress: &mut Progress) -> anyhow::Result<()> {
         let view = look_at_founded(&self.addresses.join(","), self.login)?;
-        let mut loader = Loader::new(&view, self.login, Some(self.connections), is_empty, 0);
+        let mut loader = Loader::new(&view, self.login, Some(self.connections), is_empty, None);
         let mut written = 0;
         let all = self.keys;
         // The cluster's clock may be behind this one, and decides about the keys near their expiry.

@@ -36,9 +36,9 @@ pub(crate) struct Pipe {
     next: usize,
     /// The connection; `None` before the first request, and after a failure.
     open: Option<Client>,
-    /// 0 for an ordinary client. Otherwise the token of `import --follow`: the cluster then takes
-    /// writes only from connections that have shown this token (`migrate/follow/marker.rs`).
-    token: u64,
+    /// `None` unless the pipe is that of an import. With `--follow`, the token is not 0: the
+    /// cluster then takes the import's writes only with this token (`migrate/follow/marker.rs`).
+    token: Option<u64>,
     /// Retries end after this time without a successful request.
     patience: Duration,
 }
@@ -63,6 +63,16 @@ impl Requests {
         self.commands += 1;
     }
 
+    /// Adds a `SELECT`.
+    pub(crate) fn select(&mut self, database: u8) {
+        self.push(&[b"SELECT", database.to_string().as_bytes()]);
+    }
+
+    /// The encoded commands.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// The number of commands.
     pub(crate) fn count(&self) -> usize {
         self.commands
@@ -73,7 +83,7 @@ impl Pipe {
     /// Creates an unconnected pipe, which starts with the address at index `first`. `addresses`
     /// must not be empty.
     pub(crate) fn new(addresses: Vec<String>, login: Login, first: usize) -> Self {
-        Self { addresses, login, next: first, open: None, token: 0, patience: PATIENCE }
+        Self { addresses, login, next: first, open: None, token: None, patience: PATIENCE }
     }
 
     /// Makes the pipe give up at the first transient error.
@@ -82,8 +92,8 @@ impl Pipe {
         Self { patience: Duration::ZERO, ..self }
     }
 
-    /// Makes each connection that of the importer with this token, unless the token is 0.
-    pub(crate) fn with_token(self, token: u64) -> Self {
+    /// Makes each connection that of an import with this token, if there is one.
+    pub(crate) fn with_token(self, token: Option<u64>) -> Self {
         Self { token, ..self }
     }
 
@@ -107,6 +117,21 @@ impl Pipe {
         self.ask_all(&mut |requests| requests.push(words))?
             .pop()
             .context("a reply for each command")
+    }
+
+    /// Like [`Pipe::ask`], in a database.
+    pub(crate) fn ask_in(&mut self, database: u8, words: &[&[u8]]) -> anyhow::Result<Value> {
+        if database == 0 {
+            return self.ask(words);
+        }
+        let replies = self.ask_all(&mut |requests| {
+            requests.select(database);
+            requests.push(words);
+            requests.select(0);
+        })?;
+        // After a refused `SELECT`, the command's reply would be of another database.
+        let at = usize::from(replies.first().is_some_and(|it| it.as_error().is_none()));
+        replies.into_iter().nth(at).context("a reply for each command")
     }
 
     /// Sends the commands of one request, retrying until no reply is a transient error.
@@ -206,8 +231,12 @@ impl Pipe {
         if self.open.is_none() {
             let address = &self.addresses[self.next % self.addresses.len()];
             let mut client = self.login.connect(address, ANSWER_TIMEOUT)?;
-            if self.token > 0 {
-                let token = self.token.to_string();
+            if self.token.is_some() {
+                // The status page knows an import by this name. A refusal does no harm.
+                client.command(&[b"CLIENT", b"SETNAME", b"flotilla-import"])?;
+            }
+            if let Some(token @ 1..) = self.token {
+                let token = token.to_string();
                 let reply = client.command(&[b"FLOTILLA", b"IMPORTER", token.as_bytes()])?;
                 // A user without this permission learns of it at the reservation.
                 if let Some(error) = transient_error(&reply) {

@@ -9,6 +9,7 @@ mod modules;
 mod replicas;
 mod servers;
 mod values;
+mod workloads;
 
 use std::io::Write as _;
 use std::path::Path;

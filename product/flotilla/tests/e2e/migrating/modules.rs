@@ -130,7 +130,13 @@ fn needs_consent(scene: &Scene, source: &str, finding: &str) {
     scene.run(&format!("import {source} --check"), false, &[finding]);
     scene.run(&format!("import {source}"), false, &[finding, "nothing was imported", SKIP]);
     assert_eq!(scene.ask(0, "DBSIZE"), "0");
-    scene.run(&format!("import {source} {SKIP}"), true, &[finding, "1 unsupported"]);
+    // The plain flag does not excuse a missing permission.
+    let mut consent = SKIP.to_owned();
+    if finding.contains("NOPERM") {
+        scene.run(&format!("import {source} {SKIP}"), false, &["the missing permissions"]);
+        consent += "=indexes";
+    }
+    scene.run(&format!("import {source} {consent}"), true, &[finding, "1 unsupported"]);
     assert_eq!(["GET k", "FLUSHALL"].map(|line| scene.ask(0, line)), ["v", "OK"]);
 }
 
@@ -147,7 +153,7 @@ fn resumed_import_creates_a_skipped_index_with_its_alias() {
     static IS_DENIED: AtomicBool = AtomicBool::new(true);
     let scene = Scene::new(1, 1);
     let url = SearchServer { denies_info: Some(&IS_DENIED), ..SearchServer::default() }.start();
-    scene.follow(&format!("{url} {SKIP}")).kill();
+    scene.follow(&format!("{url} {SKIP}=indexes")).kill();
     assert_eq!(scene.ask(0, "FT._LIST"), "");
     IS_DENIED.store(false, Ordering::SeqCst);
     let _importer = scene.follow(&url);
@@ -160,7 +166,11 @@ fn hidden_indexes_of_a_cluster_need_consent() {
     source.ask(0, "SET k v");
     source.ask(0, "FT.CREATE boats SCHEMA name TEXT");
     source.ask(0, "ACL SETUSER replica on >pw +psync +replconf +ping +info");
-    needs_consent(&target, &format!("redis://replica:pw@{}", source.address()), "FT._LIST fails");
+    needs_consent(
+        &target,
+        &format!("redis://replica:pw@{}", source.address()),
+        "FT._LIST fails: NOPERM",
+    );
 }
 
 #[test]

@@ -209,17 +209,24 @@ fn the_commands_of_the_manual_work() {
     let mut source = RedisServer::start("redis-server", ports.first(), directory, APPENDING);
     DATA.split(';').for_each(|line| _ = ask(&mut source.wire, line));
     let blocks = include_str!("../../../../../docs/migrate.md").split("```sh\n").skip(1);
-    let mut importer = None;
-    for block in blocks.filter_map(|rest| rest.split("```").next()) {
+    let blocks = blocks.filter_map(|rest| rest.split("```").next());
+    let mut followers = Vec::new();
+    // The import of some keys is an alternative to step 3, and `workloads.rs` runs it.
+    for block in blocks.filter(|block| !block.contains("--match")) {
         let script = block.replace("redis://redis1:6379", &source.url());
         let script = script.replace("db1 7000", &scene.address().replace(':', " "));
         let script = script.replace("db1:7000", &scene.address()).replace("flotilla ", "\"$0\" ");
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script, program()]).current_dir(directory);
         if block.contains("--follow") {
-            importer = Some(Process::start(shell, &directory.join("importer.log")));
+            let process =
+                Process::start(shell, &directory.join(format!("{}.log", followers.len())));
             ask(&mut source.wire, "SET there 1");
             scene.await_reply("GET there", "1");
+            let is_ready =
+                || !block.contains("compare") || process.printed().contains("compared all");
+            wait_for("the comparison", || is_ready().then_some(()));
+            followers.push(process);
             continue;
         }
         check(shell.output().expect("it starts"), true, &[]);
@@ -228,7 +235,10 @@ fn the_commands_of_the_manual_work() {
             wait_for("the way back", || (ask(&mut source.wire, "GET back") == "1").then_some(()));
         }
     }
-    assert!(importer.is_some_and(|mut it| it.wait().success()));
+    assert_eq!(followers.len(), 2);
+    for mut process in followers {
+        assert!(process.wait().success(), "{}", process.printed());
+    }
     assert_eq!([ask(&mut source.wire, "INCR back"), ask(&mut source.wire, "DBSIZE")], ["2", "12"]);
 }
 

@@ -37,7 +37,8 @@ impl Importer<'_> {
         let mut lag_bytes = 0;
         let mut is_quiet = true;
         for (stream, position) in streams.iter_mut().zip(&self.cluster.marker().sources) {
-            let (lag, is_settled) = stream.measure(position.offset).context(Interrupted)?;
+            let (lag, is_settled) =
+                stream.measure(position.offset, &self.selection).context(Interrupted)?;
             lag_bytes += lag;
             is_quiet &= is_settled;
         }

@@ -30,6 +30,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// A replica that restarts is a trouble for a moment. A cut-over fails at one that lasts this long.
 const TROUBLE_MAX: Duration = Duration::from_secs(3);
 
+/// A cut-over that has waited this long names the write that it waits for, and then so often.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
+const EXPLAIN_EVERY: Duration = Duration::from_secs(10);
+
 /// Runs the subcommand.
 pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
     let marker = open_cluster(&mut Standby::connect(import)?, import.force)?;
@@ -42,14 +46,14 @@ pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
         format!("the cluster takes writes now; {}", describe(marker.as_ref(), import.force))
     };
     writeln!(std::io::stdout().lock(), "{summary}")?;
-    check_complete(marker.as_ref(), import.skip_unsupported)?;
+    check_complete(marker.as_ref(), import.skip.is_given())?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Waits for a lag of zero unless `is_forced`, and ends the import. Returns the importer's last
 /// marker: until the import ends, the importer may skip a write or begin a new copy.
 fn open_cluster(cluster: &mut Standby, is_forced: bool) -> anyhow::Result<Option<Marker>> {
-    let marker = cluster.read()?;
+    let marker = cluster.find()?;
     // Without a marker, a reservation is left from an interrupted start or cut-over.
     ensure!(
         marker.is_some() || cluster.is_reserved()?,
@@ -107,6 +111,9 @@ fn await_quiet(cluster: &mut Standby, first: &Marker) -> anyhow::Result<()> {
     let mut checks = first.checks;
     let mut checked_at = Instant::now();
     let mut untroubled_at = Instant::now();
+    let mut explain_at = Instant::now() + EXPLAIN_AFTER;
+    // The sources' positions at the last explanation.
+    let mut explained = first.sources.clone();
     while let Some(marker) = cluster.read()? {
         match &marker.trouble {
             Some(trouble) if untroubled_at.elapsed() > TROUBLE_MAX => {
@@ -119,6 +126,19 @@ fn await_quiet(cluster: &mut Standby, first: &Marker) -> anyhow::Result<()> {
         if marker.quiet_checks.min(marker.checks.saturating_sub(first.checks)) >= QUIET_CHECKS {
             progress.clear();
             return Ok(());
+        }
+        let has_new_write =
+            marker.sources.iter().zip(&explained).any(|(new, old)| new.written != old.written);
+        if let Some(blocker) = marker.blocker.as_ref().filter(|_| has_new_write)
+            && marker.quiet_checks == 0
+            && Instant::now() >= explain_at
+        {
+            progress.say(&format!("waiting: the source still takes writes, such as {blocker}"));
+            explain_at = Instant::now() + EXPLAIN_EVERY;
+            explained.clone_from(&marker.sources);
+        }
+        if explained.is_empty() {
+            explained.clone_from(&marker.sources);
         }
         // An importer makes no checks during a copy, which may take any time.
         if marker.checks != checks || marker.sources.is_empty() {
@@ -155,7 +175,7 @@ mod tests {
     use crate::restore::Pipe;
 
     fn standby_at(address: String) -> Standby {
-        Standby::over(Pipe::new(vec![address], Login::default(), 0).without_patience())
+        Standby::over(Pipe::new(vec![address], Login::default(), 0).without_patience(), 1)
     }
 
     /// The reply with a marker, whose checks were all quiet.

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use flotilla_rdb::Record;
 
 use super::stream::Unit;
@@ -19,6 +19,7 @@ use super::{Importer, Interrupted};
 use crate::indexes::Names;
 use crate::indexes::source::Found;
 use crate::indexes::target::{self, Copier};
+use crate::migrate::findings::{self, Skip};
 use crate::migrate::modules::{Modules, unlisted_indexes};
 
 /// The importer's knowledge of the source's indexes.
@@ -33,6 +34,8 @@ pub(super) struct Mirror {
     has_seen_change: bool,
     /// The losses that were reported, and are not counted again.
     named: BTreeSet<String>,
+    /// The warnings on indexes that cover more than the selected keys.
+    warned: BTreeSet<String>,
     /// The version of the indexes that was copied last, if the source is a Flotilla cluster.
     pub(super) version: Option<u64>,
 }
@@ -58,7 +61,11 @@ impl Mirror {
 impl Importer<'_> {
     /// Gives the cluster the source's present indexes and aliases.
     pub(super) fn mirror_indexes(&mut self) -> anyhow::Result<()> {
-        let found = self.find_indexes()?;
+        // Indexes cover only database 0.
+        if !self.selection.has_database(0) {
+            return Ok(());
+        }
+        let mut found = self.find_indexes()?;
         if let Some(error) = found.refusal {
             let loss = unlisted_indexes(&error);
             if !self.mirror.has_seen_change {
@@ -67,11 +74,19 @@ impl Importer<'_> {
             }
             return self.skip_indexes([loss].into());
         }
+        for warning in found.indexes.select(&self.selection) {
+            if self.mirror.warned.insert(warning.clone()) {
+                self.progress.say(&format!("warning: {warning}"));
+            }
+        }
         let pipe = &mut self.cluster.pipe;
         let candidates = &mut self.mirror.candidates;
+        // The indexes of the cluster's other workloads stay as they are.
+        let spared = target::names_outside(&self.selection, pipe)?;
+        found.unsupported.extend(found.indexes.yield_to(&spared));
         // A source at its memory limit may fail to describe an index that it still has.
         if !found.is_incomplete {
-            target::drop_others(&found.indexes, candidates, pipe)?;
+            target::drop_others(&found.indexes, candidates, &spared, pipe)?;
         }
         let outcome = Copier::REPLACING.copy(&found.indexes, pipe);
         outcome.say_created(&mut self.progress);
@@ -113,19 +128,17 @@ impl Importer<'_> {
     /// `--skip-unsupported`.
     fn skip_indexes(&mut self, losses: BTreeSet<String>) -> anyhow::Result<()> {
         let mut count = 0;
+        let mut is_denied = false;
         for loss in losses.difference(&self.mirror.named) {
-            self.unsupported.findings.add(None, loss);
+            self.unsupported.add(Skip::Indexes, loss);
             count += 1;
+            is_denied |= findings::is_denied(loss);
         }
         self.mirror.named = losses;
         if count == 0 {
             return Ok(());
         }
-        ensure!(
-            self.import.skip_unsupported,
-            "a part of the source's search indexes, named above, is unsupported; \
-             --skip-unsupported leaves it out"
-        );
+        self.check_consent(Skip::Indexes, "a part of the source's search indexes", is_denied)?;
         self.cluster.commit(&[], |marker| marker.skipped += count).map(drop)
     }
 }

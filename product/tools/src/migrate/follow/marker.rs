@@ -10,6 +10,9 @@
 //! importer also pauses expiry, since only the source may remove keys. A cut-over (`cut_over.rs`)
 //! undoes all three: marker, pause and reservation.
 //!
+//! With `--match` or `--db`, the reservation and the pause cover only the selected keys and the
+//! marker. The marker then lies in the selected database, which no other client may flush.
+//!
 //! # Invariants
 //! - The source's writes and their offset commit in one transaction.
 //! - Each transaction raises `version`, so the old and the new marker always differ.
@@ -17,17 +20,21 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::rc::Rc;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_kv::ArgsBuf;
 pub(in crate::migrate) use flotilla_kv::following::MARKER;
+use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::Value;
 use serde::{Deserialize, Serialize};
 
 use super::failover::Peers;
-use crate::migrate::import::{Import, Target};
+use crate::migrate::import::Import;
+use crate::migrate::neighbours::present_keys;
 use crate::patience::{Attempts, PATIENCE};
-use crate::restore::{Pipe, Requests, key_count};
+use crate::restore::{Pipe, Requests};
+use crate::selection::{self, Selection};
 
 /// The errors that only an operator can end.
 const LASTING: [&str; 3] = ["OOM ", "MISCONF ", "NOPERM "];
@@ -82,6 +89,17 @@ pub(super) struct Marker {
     /// The servers around each master, by the master's replication id.
     #[serde(default)]
     pub(super) peers: BTreeMap<String, Peers>,
+    /// The values of `--db` and `--match`.
+    #[serde(default)]
+    database: Option<u8>,
+    #[serde(default)]
+    patterns: Vec<String>,
+    /// The number of new copies after the first one.
+    #[serde(default)]
+    pub(super) copies: u64,
+    /// A recent write of the source, as an example of those that delay a cut-over.
+    #[serde(default)]
+    pub(super) blocker: Option<String>,
 }
 
 /// The point in a master's stream up to which the cluster has all writes.
@@ -110,8 +128,10 @@ impl Position {
 /// A cluster, and the marker as this process has last written it.
 pub(super) struct Standby {
     pub(super) pipe: Pipe,
-    /// This process's token, which is never 0.
+    /// This process's token; 0 if the process only reads.
     token: u64,
+    /// The keys of the import.
+    pub(super) selection: Rc<Selection>,
     marker: Marker,
 }
 
@@ -120,36 +140,65 @@ impl Standby {
     pub(super) fn connect(import: &Import) -> anyhow::Result<Self> {
         // A new `RandomState` has random keys. 0 is no token, since it ends a reservation.
         let token = RandomState::new().hash_one(0).max(1);
-        let pipe = Target::reserved(import, token, false)?.pipe;
-        Ok(Self { pipe, token, marker: Marker::default() })
+        Ok(Self {
+            selection: Rc::new(import.keys.read()?),
+            ..Self::over(import.pipe(token)?, token)
+        })
     }
 
-    /// A standby behind a pipe that shows no token.
-    #[cfg(test)]
-    pub(super) fn over(pipe: Pipe) -> Self {
-        Self { pipe, token: 1, marker: Marker::default() }
+    /// A standby behind a pipe, for an import of all keys.
+    pub(super) fn over(pipe: Pipe, token: u64) -> Self {
+        Self { pipe, token, selection: Rc::default(), marker: Marker::default() }
+    }
+
+    /// Looks for a marker in all databases, and takes over its selection.
+    pub(super) fn find(&mut self) -> anyhow::Result<Option<Marker>> {
+        for database in 0..DATABASES {
+            let Some(marker) = self.read_in(database)? else { continue };
+            // A key of this name in another database belongs to no import.
+            if marker.database.unwrap_or(0) == database {
+                self.selection = Rc::new(selection::of(&marker.patterns, marker.database)?);
+                return Ok(Some(marker));
+            }
+        }
+        Ok(None)
     }
 
     /// Reserves the writes, which stops any other importer, and takes the marker over. Without a
-    /// marker, the cluster must be empty.
-    pub(super) fn claim(&mut self) -> anyhow::Result<()> {
-        self.reserve(self.token)?;
-        // Only under the reservation does an empty cluster stay empty.
-        if self.read()?.is_none() {
-            self.check_empty().or_else(|error| self.release().and(Err(error)))?;
+    /// marker, the cluster must have no selected key, unless the import `replaces` them.
+    pub(super) fn claim(&mut self, replaces: bool) -> anyhow::Result<()> {
+        // An interrupted start or cut-over may have left a reservation, perhaps of other keys.
+        if !self.has_marker()? && self.is_reserved()? {
+            self.order(&[b"FLOTILLA", b"RESERVE", self.token.to_string().as_bytes()])?;
+            self.open()?;
         }
-        self.order(&[b"FLOTILLA", b"EXPIRY", b"PAUSE"])?;
+        self.reserve()?;
+        // Only under the reservation and the pause does a cluster stay without selected keys.
+        let paused = if self.selection.is_all() {
+            self.order(&[b"FLOTILLA", b"EXPIRY", b"PAUSE"])
+        } else {
+            self.order_for_selection(&[b"FLOTILLA", b"PAUSEKEYS"])
+        };
+        if self.read()?.is_some() {
+            paused?;
+        } else if let Err(error) = paused.and_then(|_| self.check_empty(replaces)) {
+            return self.open().and(Err(error));
+        }
         loop {
             let token = self.token;
+            let selection = self.selection.clone();
             self.marker = self.read()?.unwrap_or_default();
             let take_over = |marker: &mut Marker| {
                 marker.token = token;
                 marker.quiet_checks = 0;
                 marker.trouble = None;
+                marker.database = selection.database();
+                marker.patterns =
+                    selection.patterns().map(|it| String::from_utf8_lossy(it).into()).collect();
             };
             match self.commit(&[], take_over) {
                 // The last transaction of the other importer was still under way.
-                Err(error) if error.is::<Superseded>() => self.reserve(token)?,
+                Err(error) if error.is::<Superseded>() => self.reserve()?,
                 other => return other.map(drop),
             }
         }
@@ -160,12 +209,19 @@ impl Standby {
     pub(super) fn release(&mut self) -> anyhow::Result<Option<Marker>> {
         // This process needs the reservation for the next steps, and the importer must lose it
         // first.
-        self.reserve(self.token)?;
+        self.reserve()?;
         let last = self.read()?;
-        self.order(&[b"DEL", MARKER])?;
-        self.order(&[b"FLOTILLA", b"EXPIRY", b"RESUME"])?;
-        self.reserve(0)?;
+        if last.is_some() {
+            self.order_in(self.selection.database_of_marker(), &[b"DEL", MARKER])?;
+        }
+        self.open()?;
         Ok(last)
+    }
+
+    /// Ends the pause of expiry and this process's reservation.
+    fn open(&mut self) -> anyhow::Result<()> {
+        self.order(&[b"FLOTILLA", b"EXPIRY", b"RESUME"])?;
+        self.order(&[b"FLOTILLA", b"RESERVE", b"0"]).map(drop)
     }
 
     /// Applies commands exactly once, with a change of the marker. Returns the commands that have
@@ -180,7 +236,8 @@ impl Standby {
     ) -> anyhow::Result<Vec<(&'a ArgsBuf, String)>> {
         let mut next = Marker { version: self.marker.version + 1, ..self.marker.clone() };
         change(&mut next);
-        let (requests, positions) = transaction(commands, &serde_json::to_vec(&next)?);
+        let database = self.selection.database_of_marker();
+        let (requests, positions) = transaction(commands, database, &serde_json::to_vec(&next)?);
         let attempts = Attempts::within(PATIENCE);
         let replies = loop {
             // A missing key reads as the default marker. That equals `self.marker` before a new
@@ -220,14 +277,38 @@ impl Standby {
 
     /// The marker that the cluster has now; `None` without the key.
     pub(super) fn read(&mut self) -> anyhow::Result<Option<Marker>> {
-        parse(self.order(&[b"GET", MARKER])?)
+        self.read_in(self.selection.database_of_marker())
     }
 
-    pub(super) fn check_empty(&mut self) -> anyhow::Result<()> {
-        match key_count(&mut self.pipe)? {
-            0 => Ok(()),
-            keys => bail!("the cluster holds {keys} keys, and only an empty cluster can follow"),
+    fn read_in(&mut self, database: u8) -> anyhow::Result<Option<Marker>> {
+        parse(self.order_in(database, &[b"GET", MARKER])?)
+    }
+
+    /// Whether the cluster has the marker of an import of these keys. Fails at any other marker.
+    pub(super) fn has_marker(&mut self) -> anyhow::Result<bool> {
+        let own = self.selection.clone();
+        let found = self.find();
+        let running = std::mem::replace(&mut self.selection, own);
+        ensure!(
+            running == self.selection,
+            "the cluster already follows a server for {running}. Pass the same flags to resume \
+             that import, or end it first with `flotilla import --cut-over`"
+        );
+        Ok(found?.is_some())
+    }
+
+    /// Fails if the cluster has selected keys. An import that `replaces` may take some keys over,
+    /// but never all.
+    pub(super) fn check_empty(&mut self, replaces: bool) -> anyhow::Result<()> {
+        let is_all = self.selection.is_all();
+        if replaces && !is_all {
+            return Ok(());
         }
+        let Some(present) = present_keys(&self.selection, &mut self.pipe)? else { return Ok(()) };
+        if is_all {
+            bail!("{present}, and only an empty cluster can follow all keys: pass --match or --db");
+        }
+        bail!("{present}. With --replace, the import overwrites or deletes all selected keys")
     }
 
     /// Whether a node refuses the writes of other clients.
@@ -248,25 +329,46 @@ impl Standby {
 
     /// Watches the marker anew, and then reads it on the same connection.
     fn watch(&mut self) -> anyhow::Result<Option<Marker>> {
+        let database = self.selection.database_of_marker();
         let mut replies = self.pipe.ask_all(&mut |requests| {
+            requests.select(database);
             for words in [&[&b"UNWATCH"[..]][..], &[b"WATCH", MARKER], &[b"GET", MARKER]] {
                 requests.push(words);
             }
+            requests.select(0);
         })?;
+        replies.pop();
         if let Some(error) = replies.iter().find_map(Value::as_error) {
             bail!("the cluster has rejected WATCH: {error}");
         }
         replies.pop().map_or(Ok(None), parse)
     }
 
-    /// Reserves the cluster's writes for a token; 0 opens them to all.
-    fn reserve(&mut self, token: u64) -> anyhow::Result<()> {
-        self.order(&[b"FLOTILLA", b"RESERVE", token.to_string().as_bytes()]).map(drop)
+    /// Reserves the writes of the selected keys for this process. Without a selection, a present
+    /// reservation keeps its keys.
+    fn reserve(&mut self) -> anyhow::Result<()> {
+        let token = self.token.to_string();
+        let reserved = if self.selection.is_all() {
+            self.order(&[b"FLOTILLA", b"RESERVE", token.as_bytes()])
+        } else {
+            self.order_for_selection(&[b"FLOTILLA", b"RESERVEKEYS", token.as_bytes()])
+        };
+        reserved.map(drop)
+    }
+
+    /// Sends a command that must not fail, with the selection as its last arguments.
+    fn order_for_selection(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
+        let selection = self.selection.words();
+        self.order(&words.iter().copied().chain(selection.as_args().iter()).collect::<Vec<_>>())
     }
 
     /// Sends a command that must not fail.
     fn order(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
-        match self.pipe.ask(words)? {
+        self.order_in(0, words)
+    }
+
+    fn order_in(&mut self, database: u8, words: &[&[u8]]) -> anyhow::Result<Value> {
+        match self.pipe.ask_in(database, words)? {
             Value::Error(error) => {
                 bail!("the cluster has rejected {}: {error}", words[..2].join(&b' ').escape_ascii())
             }
@@ -277,26 +379,32 @@ impl Standby {
 
 /// The requests of a transaction that ends by setting the marker, and the position of each command
 /// among the replies of `EXEC`.
-fn transaction(commands: &[&ArgsBuf], marker: &[u8]) -> (Requests, Vec<usize>) {
+fn transaction(commands: &[&ArgsBuf], of_marker: u8, marker: &[u8]) -> (Requests, Vec<usize>) {
     let mut requests = Requests::default();
     let mut positions = Vec::new();
     let mut database = 0;
-    requests.push(&[b"MULTI"]);
     // `SWAPDB` must not carry the marker into another database.
-    requests.push(&[b"DEL", MARKER]);
-    // This command is of database 0, so the connection ends there too.
-    let set = ArgsBuf::from_slices(&[b"SET", MARKER, marker]);
-    for args in commands.iter().copied().chain([&set]).map(ArgsBuf::as_args) {
+    let mut delete = ArgsBuf::from_slices(&[b"DEL", MARKER]);
+    let mut set = ArgsBuf::from_slices(&[b"SET", MARKER, marker]);
+    delete.set_database(of_marker);
+    set.set_database(of_marker);
+    requests.push(&[b"MULTI"]);
+    for args in
+        [&delete].into_iter().chain(commands.iter().copied()).chain([&set]).map(ArgsBuf::as_args)
+    {
         if args.database() != database {
             database = args.database();
-            requests.push(&[b"SELECT", database.to_string().as_bytes()]);
+            requests.select(database);
         }
         // `MULTI` has no reply within that of `EXEC`.
         positions.push(requests.count() - 1);
         requests.push(&args.iter().collect::<Vec<_>>());
     }
+    if database != 0 {
+        requests.select(0);
+    }
     requests.push(&[b"EXEC"]);
-    (requests, positions)
+    (requests, positions.split_off(1))
 }
 
 fn parse(reply: Value) -> anyhow::Result<Option<Marker>> {

@@ -4,9 +4,10 @@
 //! cuts it into transactions, and [`marker`] commits them together with the master's offset.
 //! [`cut_over`] ends all this from another process.
 //!
-//! The marker is a key of the cluster, which meanwhile refuses all other writes. The importer
-//! resumes at the marker's offsets if every master can continue there. Otherwise it makes a new
-//! *copy*: it loads all masters' snapshots over the cluster's keys, without the [`surplus`].
+//! The marker is a key of the cluster, which meanwhile refuses all other writes of the import's
+//! keys. With `--match` or `--db`, those are the [`selected`] keys. The importer resumes at the
+//! marker's offsets if every master can continue there. Otherwise it makes a new *copy*: it loads
+//! all masters' snapshots over the cluster's keys, without the [`surplus`].
 //!
 //! | error | the importer |
 //! |---|---|
@@ -22,22 +23,26 @@
 //! # Invariants
 //! - No write of the source is applied twice, and no transaction of the source is split.
 //! - A new copy never replaces keys that the source may have lost, unless `--replace` is given.
-//! - The cluster is never emptied for a new copy.
+//! - The cluster is never emptied for a new copy, and no key outside the selection is changed.
 //! - Stream number `n` belongs to `sources[n]` of the marker, in the order of the masters'
 //!   addresses.
 
+pub(super) mod changes;
 mod checks;
 pub(super) mod cut_over;
 mod failover;
 mod indexes;
 mod link;
 pub(super) mod marker;
+mod selected;
 mod stream;
 mod surplus;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::process::ExitCode;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -50,12 +55,15 @@ use self::marker::{IsCutOver, Position, Rejected, Standby, Superseded};
 use self::stream::{NeedsCopy, Stream, Unit};
 use super::dataset::Dataset;
 use super::filter::hash_of;
-use super::findings::Unsupported;
+use super::findings::{Skip, Unsupported};
 use super::import::{Import, Target};
 use super::live::{Connection, Live, Masters, Offsets, PsyncReply, receive_file};
 use super::ownership::check_snapshot;
+use super::replay::BLESSING_IS_LOST;
 use super::skipped::{reject, swaps_unsupported, uses_unsupported};
+use super::users;
 use crate::indexes::Names;
+use crate::selection::Selection;
 
 /// The interval at which the importer measures its lag, and stores it.
 const CHECK_EVERY: Duration = Duration::from_millis(400);
@@ -87,12 +95,15 @@ struct Importer<'a> {
     import: &'a Import,
     source: Live,
     cluster: Standby,
+    selection: Rc<Selection>,
     /// The keys that were named as left out of the copy, or for a skipped write.
     unsupported: Unsupported,
     mirror: Mirror,
     /// The servers around each master, by the master's replication id.
     peers: BTreeMap<String, Peers>,
     failovers_checked_at: Instant,
+    /// The time of the last batch with a write that is certainly a client's.
+    client_wrote_at: Option<Instant>,
     progress: Progress,
     /// The last warning, which is not repeated.
     warned: String,
@@ -104,12 +115,15 @@ pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
     // A wrong URL must fail at once, and not be retried.
     source.masters().context(Interrupted)?;
     let cluster = Standby::connect(import)?;
-    let unsupported = Unsupported::new();
+    let selection = cluster.selection.clone();
+    let unsupported = Unsupported::new(selection.clone());
     let progress = Progress::new();
     let mut importer = Importer {
         import,
         source,
         cluster,
+        selection,
+        client_wrote_at: None,
         unsupported,
         mirror: Mirror::default(),
         peers: BTreeMap::new(),
@@ -124,7 +138,7 @@ pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
         Ok(ExitCode::SUCCESS)
     } else if is_claimed && !end.is::<Superseded>() {
         bail!(
-            "{end:#}. The cluster stays read-only: start the import again, or end it with \
+            "{end:#}. The import's keys stay read-only: start the import again, or end it with \
              `flotilla import --cut-over --force`"
         )
     } else if end.is::<NoReplication>() {
@@ -132,7 +146,7 @@ pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
         _ = import.copy_once()?;
         bail!(
             "{end}, so the keys were copied once, and later writes are not followed. Stop the \
-             writers, empty the cluster, and import again without --follow"
+             writers, delete the copied keys, and import again without --follow"
         )
     } else {
         Err(end)
@@ -145,13 +159,10 @@ impl Importer<'_> {
     fn follow_for_ever(&mut self) -> anyhow::Result<Infallible> {
         // An interrupted import is taken over at once. A new one claims the cluster only when it
         // has the snapshots, so that an early failure leaves the cluster writable.
-        if self.cluster.read()?.is_some() {
-            self.cluster.claim()?;
-            if !self.import.replace {
-                self.peers.clone_from(&self.cluster.marker().peers);
-            }
+        if self.cluster.has_marker()? {
+            self.take_over()?;
         } else {
-            self.cluster.check_empty()?;
+            self.cluster.check_empty(self.import.replace)?;
         }
         let mut may_resume = true;
         let mut pause = RECONNECT_EVERY;
@@ -184,6 +195,18 @@ impl Importer<'_> {
         }
     }
 
+    /// Continues the import whose marker the cluster has.
+    fn take_over(&mut self) -> anyhow::Result<()> {
+        // No copy may follow that would bring the users.
+        let users = self.import.read_users(&mut self.unsupported)?;
+        self.import.skip.check(&self.unsupported)?;
+        self.cluster.claim(self.import.replace)?;
+        if !self.import.replace {
+            self.peers.clone_from(&self.cluster.marker().peers);
+        }
+        users::copy(&users, &mut self.cluster.pipe, &mut self.progress)
+    }
+
     /// Follows the present masters until one of them fails or is replaced.
     fn follow_masters(&mut self, may_resume: bool) -> anyhow::Result<Infallible> {
         let masters = self.settled_masters(may_resume).context(Interrupted)?;
@@ -198,8 +221,9 @@ impl Importer<'_> {
         loop {
             let mut is_idle = true;
             let mut is_behind = false;
+            let is_due = checked_at.elapsed() >= CHECK_EVERY;
             for (number, stream) in streams.iter_mut().enumerate() {
-                let (units, is_full) = stream.next_units()?;
+                let (units, is_full) = stream.next_units(&self.selection)?;
                 is_idle &= units.is_empty();
                 is_behind |= is_full;
                 // The search indexes are copied before the units commit. After the commit, a
@@ -212,14 +236,18 @@ impl Importer<'_> {
                         other => other?,
                     }
                 }
-                self.apply(number, &units)?;
+                if units.iter().any(|unit| unit.blesses) {
+                    self.warn(BLESSING_IS_LOST);
+                }
+                let units = stream.hold_back(units, is_due);
+                self.apply(number, &units, stream.is_evicting)?;
                 let offset = self.cluster.marker().sources[number].offset;
                 failure = failure.or(stream.link.acknowledge(offset).err());
             }
             // The spooled writes go first, since the source's backlog may no longer have them.
             if let Some(failure) = failure.take_if(|_| !is_behind) {
                 return Err(failure);
-            } else if failure.is_none() && checked_at.elapsed() >= CHECK_EVERY {
+            } else if failure.is_none() && is_due {
                 failure = self.check(&masters, &mut streams).err();
                 checked_at = Instant::now();
             } else if is_idle {
@@ -322,7 +350,10 @@ impl Importer<'_> {
         }
         let ask_server =
             &|candidates: &Names| Ok(vec![self.source.indexes(candidates).context(Interrupted)?]);
-        let dataset = self.import.verify(&files, ask_server, &mut self.progress)?;
+        let dataset =
+            self.import.verify(&files, &self.selection, ask_server, &mut self.progress)?;
+        let is_new = !self.cluster.is_claimed() && !self.import.replace;
+        self.import.make_room(&dataset, is_new, &mut self.progress)?;
         self.replace_keys(&dataset)?;
         self.unsupported = dataset.unsupported;
         self.mirror.note_copy(dataset.modules);
@@ -384,22 +415,26 @@ impl Importer<'_> {
     /// Replaces the cluster's keys with those of the snapshots. The marker has no sources
     /// meanwhile, so an interrupted copy begins anew.
     fn replace_keys(&mut self, dataset: &Dataset) -> anyhow::Result<()> {
-        let surplus = if self.cluster.is_claimed() {
-            let surplus = self.find_surplus(dataset)?;
+        let is_first = !self.cluster.is_claimed();
+        if is_first {
+            self.cluster.claim(self.import.replace)?;
+        }
+        // A first copy finds selected keys only with `--replace`.
+        let is_empty = is_first && (self.selection.is_all() || !self.import.replace);
+        let surplus = if is_empty { None } else { Some(self.find_surplus(dataset)?) };
+        if !is_first {
             self.cluster.commit(&[], |marker| {
                 marker.former_sources.append(&mut marker.sources);
+                marker.copies += 1;
                 marker.skipped = 0;
                 marker.trouble = None;
             })?;
-            Some(surplus)
-        } else {
-            self.cluster.claim()?;
-            None
-        };
-        let target = Target::reserved(self.import, self.cluster.marker().token, surplus.is_none())?;
+        }
+        let token = self.cluster.marker().token;
+        let target = Target::new(self.import, &self.selection, token, is_empty)?;
         let copied = surplus
             .map_or(Ok(()), |surplus| surplus.remove(&mut self.cluster.pipe))
-            .and_then(|()| self.import.copy(dataset, Some(target), &mut self.progress));
+            .and_then(|()| self.import.copy(dataset, target, &mut self.progress));
         // A cut-over or another importer makes the copy fail with a mere write error. An empty
         // commit reads the marker, and fails with the true cause first.
         self.cluster.commit(&[], |_| ()).and(copied)
@@ -414,16 +449,16 @@ impl Importer<'_> {
 
     /// Commits units of the stream `number` in one transaction, with the offset after them. A
     /// cluster with several shards may take them only apart, so a rejected batch is halved.
-    fn apply(&mut self, number: usize, units: &[Unit]) -> anyhow::Result<()> {
+    fn apply(&mut self, number: usize, units: &[Unit], is_evicting: bool) -> anyhow::Result<()> {
         let Some(last) = units.last() else { return Ok(()) };
         let refused: Vec<_> = units.iter().flat_map(|unit| &unit.refused).collect();
         for (command, database, reason) in &refused {
             reject(command.as_args(), *database, reason, &mut self.unsupported);
         }
-        ensure!(
-            refused.is_empty() || self.import.skip_unsupported,
-            "a write of the source, named above, is unsupported; --skip-unsupported leaves it out"
-        );
+        if !refused.is_empty() {
+            self.check_consent(Skip::Writes, "a write of the source", false)?;
+        }
+        let writes = self.judge(units, is_evicting)?;
         let commands: Vec<_> = units.iter().flat_map(|unit| &unit.commands).collect();
         self.name_dependents(&commands);
         let committed = self.cluster.commit(&commands, |marker| {
@@ -434,20 +469,31 @@ impl Importer<'_> {
             marker.sources[number].database = last.database;
             marker.skipped += refused.len() as u64;
             // Expiry and eviction go on in a source without writers, and must not delay a cut-over.
-            if units.iter().any(Unit::is_of_client) {
+            if writes.are_of_client {
                 marker.quiet_checks = 0;
             }
+            marker.blocker = writes.example.or(marker.blocker.take());
         });
         match committed {
-            Err(error) if error.is::<Rejected>() && units.len() > 1 => {
-                units.chunks(units.len().div_ceil(2)).try_for_each(|half| self.apply(number, half))
-            }
+            Err(error) if error.is::<Rejected>() && units.len() > 1 => units
+                .chunks(units.len().div_ceil(2))
+                .try_for_each(|half| self.apply(number, half, is_evicting)),
             // One unit can't be split, and nothing of it was applied.
             Err(error) if error.is::<Rejected>() => {
-                Err(error.context(NeedsCopy("the cluster can't repeat a transaction")))
+                Err(error.context(NeedsCopy::new("the cluster can't repeat a transaction")))
             }
             other => self.name_failures(other?),
         }
+    }
+
+    /// Fails unless the import may leave out `what`, which was just named.
+    fn check_consent(&self, kind: Skip, what: &str, is_denied: bool) -> anyhow::Result<()> {
+        ensure!(
+            self.import.skip.covers(kind, is_denied),
+            "{what}, named above, is unsupported; --skip-unsupported={} leaves it out",
+            kind.name()
+        );
+        Ok(())
     }
 
     /// Names the keys that commands make from keys which are wrong or missing here.

@@ -19,23 +19,29 @@ use flotilla_resp::limits::ARGUMENTS_MAX;
 use super::failover::Hello;
 use super::link::Link;
 use super::marker::Position;
+use super::selected::{Part, part_of};
 use crate::migrate::live::{Connection, Offsets};
 use crate::migrate::ownership::{Slots, has_foreign_key};
 use crate::migrate::replay::{Step, database_of, deletes_indexed_keys, is_among};
 use crate::migrate::skipped::hides_its_keys;
+use crate::selection::Selection;
 
 /// A transaction in the cluster ends at this many commands, or at this size in bytes.
 const BATCH_COMMANDS: usize = 8_192;
 const BATCH_BYTES: usize = 1 << 20;
-/// Redis sends these commands when keys or fields expire, or when it evicts.
-const REMOVALS: [&[u8]; 3] = [b"del", b"unlink", b"hdel"];
 /// Redis and Valkey send these commands while slots move.
 const MIGRATIONS: [&[u8]; 3] = [b"restore-asking", b"cluster", b"trimslots"];
 
 /// The source has done something that only a new copy can repeat.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}, so the import begins anew")]
-pub(super) struct NeedsCopy(pub(super) &'static str);
+#[error("the import begins anew: {0}")]
+pub(super) struct NeedsCopy(pub(super) String);
+
+impl NeedsCopy {
+    pub(super) fn new(cause: &str) -> Self {
+        Self(cause.to_owned())
+    }
+}
 
 /// The stream of one master.
 pub(super) struct Stream {
@@ -51,6 +57,10 @@ pub(super) struct Stream {
     /// The unit that is being read.
     open: Unit,
     is_in_transaction: bool,
+    /// The last unit, if no unit since the last commit was a write.
+    held: Option<Unit>,
+    /// With a selection: whether the master has evicted keys before the last measurement.
+    pub(super) is_evicting: bool,
     /// Whether the master has sent its periodic `PING`, and a write, since the last measurement.
     has_pinged: bool,
     has_written: bool,
@@ -72,6 +82,8 @@ pub(super) struct Unit {
     pub(super) refused: Vec<(ArgsBuf, u64, String)>,
     /// Whether the source may have other search indexes after the unit.
     pub(super) changes_indexes: bool,
+    /// Whether the unit has a `BLESS`.
+    pub(super) blesses: bool,
     /// The names of the indexes and aliases that the unit changes.
     pub(super) index_names: Vec<Vec<u8>>,
     /// The unit's size in the stream.
@@ -103,13 +115,19 @@ impl Stream {
             start: 0,
             open: Unit { end: from.offset, database: from.database, ..Unit::default() },
             is_in_transaction: false,
+            held: None,
+            is_evicting: false,
             has_pinged: false,
             has_written: false,
         }
     }
 
-    /// The whole units that have arrived, up to one batch, and whether they fill it.
-    pub(super) fn next_units(&mut self) -> anyhow::Result<(Vec<Unit>, bool)> {
+    /// The whole units that have arrived, up to one batch, and whether they fill it. The units have
+    /// only the selected part of each command.
+    pub(super) fn next_units(
+        &mut self,
+        selection: &Selection,
+    ) -> anyhow::Result<(Vec<Unit>, bool)> {
         let mut units = Vec::new();
         let mut commands = 0;
         let mut bytes = 0;
@@ -118,7 +136,7 @@ impl Stream {
         while !is_full(commands, bytes)
             && let Some(command) = self.next_command()?
         {
-            self.add(command)?;
+            self.add(command, selection)?;
             if !self.is_in_transaction {
                 let Unit { end, database, .. } = self.open;
                 commands += self.open.commands.len();
@@ -132,6 +150,22 @@ impl Stream {
         Ok((units, is_full(commands, bytes)))
     }
 
+    /// Returns the units to commit. Units without a write only advance the offset, and wait until
+    /// a check `is_due`. Otherwise the source's other workloads would keep the cluster committing.
+    pub(super) fn hold_back(&mut self, mut units: Vec<Unit>, is_due: bool) -> Vec<Unit> {
+        let held = self.held.take();
+        if units.iter().any(Unit::is_write) {
+            return units;
+        }
+        self.held = units.pop().or(held);
+        self.held.take_if(|_| is_due).into_iter().collect()
+    }
+
+    /// The offset after the last command that was read.
+    pub(super) fn offset(&self) -> u64 {
+        self.open.end
+    }
+
     /// Whether the lag can be measured now. Without `INFO`, only a `PING` shows that the stream is
     /// current.
     pub(super) fn is_measurable(&self) -> bool {
@@ -140,13 +174,19 @@ impl Stream {
 
     /// Returns the lag in bytes of the applied offset, and whether the cluster has all writes of a
     /// master that has taken none since the last measurement.
-    pub(super) fn measure(&mut self, applied: u64) -> anyhow::Result<(u64, bool)> {
+    pub(super) fn measure(
+        &mut self,
+        applied: u64,
+        selection: &Selection,
+    ) -> anyhow::Result<(u64, bool)> {
         if self.offsets.has_info {
             // The offset of the last measurement counts, since the master's pings keep raising the
             // present one.
             let has_caught_up = applied >= self.offsets.last;
-            // `has_new_changes` comes first, since each call must note the server's count.
-            let is_quiet = !self.offsets.has_new_changes()? && has_caught_up;
+            // The server's count has the changes of all keys (`writers.rs`).
+            let has_changes = selection.is_all() && self.offsets.has_new_changes()?;
+            self.is_evicting = !selection.is_all() && self.offsets.has_new_evictions()?;
+            let is_quiet = has_caught_up && !has_changes;
             let offset = self.offsets.ask()?;
             let (awaited_offset, measured_at) = self.awaited;
             if applied >= awaited_offset {
@@ -186,9 +226,15 @@ impl Stream {
     }
 
     /// Adds a command to the open unit, or fails with [`NeedsCopy`].
-    fn add(&mut self, mut command: ArgsBuf) -> anyhow::Result<()> {
+    fn add(&mut self, command: ArgsBuf, selection: &Selection) -> anyhow::Result<()> {
+        let database = database_of(command.as_args(), self.open.database);
+        let (mut command, database) = match part_of(command.as_args(), database, selection)? {
+            Part::Nothing => return Ok(()),
+            Part::Whole => (command, database),
+            Part::Instead(command, database) => (command, database),
+        };
         let args = command.as_args();
-        let database = database_of(args, self.open.database);
+        self.open.blesses |= is_among(args, &[b"bless"]);
         let step = Step::of(args);
         self.has_pinged |= is_among(args, &[b"ping"]);
         self.has_written |= !matches!(step, Step::Nothing);
@@ -202,18 +248,22 @@ impl Stream {
             // and needs the name in case it is an alias.
             Step::Indexes => self.open.index_names.extend(args.get(1).map(<[u8]>::to_vec)),
             _ if deletes_indexed_keys(args) => {
-                bail!(NeedsCopy("an index was dropped with its keys"))
+                bail!(NeedsCopy::new("an index was dropped with its keys"))
             }
             // The flush would remove the other masters' keys too.
-            Step::AllKeys if self.slots.is_some() => bail!(NeedsCopy("one master was flushed")),
+            Step::AllKeys if self.slots.is_some() => {
+                bail!(NeedsCopy::new("one master was flushed"))
+            }
             // The streams of two masters have no common order.
-            _ if is_among(args, &MIGRATIONS) => bail!(NeedsCopy("a slot is migrating")),
-            _ if hides_its_keys(args) => bail!(NeedsCopy("a command has changed unknown keys")),
+            _ if is_among(args, &MIGRATIONS) => bail!(NeedsCopy::new("a slot is migrating")),
+            _ if hides_its_keys(args) => {
+                bail!(NeedsCopy::new("a command has changed unknown keys"))
+            }
             _ if self.slots.as_ref().is_some_and(|slots| has_foreign_key(args, slots)) => {
-                bail!(NeedsCopy("a master has sent a write to a slot of another master"))
+                bail!(NeedsCopy::new("a master has sent a write to a slot of another master"))
             }
             _ if self.open.bytes > WRITE_BYTES_MAX => {
-                bail!(NeedsCopy("a transaction of the source has more than 544 MiB"))
+                bail!(NeedsCopy::new("a transaction of the source has more than 544 MiB"))
             }
             _ => {
                 if let Some(reason) = refusal(args, database) {
@@ -232,11 +282,6 @@ impl Unit {
     /// Whether the unit has changed the source's data.
     pub(super) fn is_write(&self) -> bool {
         !self.commands.is_empty() || !self.refused.is_empty() || self.changes_indexes
-    }
-
-    /// Whether a client has certainly caused the unit, and not the source's clock.
-    pub(super) fn is_of_client(&self) -> bool {
-        self.commands.iter().any(|command| !is_among(command.as_args(), &REMOVALS))
     }
 }
 

@@ -21,6 +21,7 @@ use crate::migrate::dataset::Dataset;
 use crate::migrate::source::SourceFile;
 use crate::patience::{Attempts, PATIENCE};
 use crate::restore::Pipe;
+use crate::selection::selects;
 
 /// The number of deletions that are sent together.
 const BATCH_KEYS: usize = 1_000;
@@ -36,13 +37,15 @@ pub(super) struct Surplus {
 }
 
 impl Importer<'_> {
-    /// Compares the names of the cluster's keys with those of a new copy. Changes nothing.
+    /// Compares the names of the cluster's selected keys with those of a new copy. Changes nothing.
     pub(super) fn find_surplus(&mut self, copy: &Dataset) -> anyhow::Result<Surplus> {
         let snapshot = self.own_snapshot().context("can't list the cluster's keys")?;
         let mut buckets = Buckets::for_bytes(copy.bytes);
         let mut add = |side: &[u8], record: Record, libraries: &mut BTreeSet<Vec<u8>>| match record
         {
-            Record::Key(key) if key.name != MARKER => {
+            Record::Key(key)
+                if key.name != MARKER && selects(&copy.selection, (key.database, &key.name)) =>
+            {
                 let mut words = ArgsBuf::from_slices(&[side, &key.name]);
                 words.set_database(key.database as u8);
                 buckets.push(buckets.of(&key.name), words.as_args())
@@ -57,7 +60,9 @@ impl Importer<'_> {
         let mut old_libraries = BTreeSet::new();
         copy.read(&mut |record, _| add(OF_COPY, record, &mut new_libraries))?;
         snapshot.read(&mut |record, _| add(OF_STANDBY, record, &mut old_libraries))?;
-        Ok(Surplus { buckets, has_library: !old_libraries.is_subset(&new_libraries) })
+        // With a selection, the other libraries may be those of other workloads.
+        let has_library = copy.selection.is_all() && !old_libraries.is_subset(&new_libraries);
+        Ok(Surplus { buckets, has_library })
     }
 
     /// The cluster's snapshot. A node's failure ends a snapshot, so this tries again for a while.
@@ -107,7 +112,7 @@ fn delete(keys: &[(u8, Vec<u8>)], pipe: &mut Pipe) -> anyhow::Result<()> {
             requests.push(&[b"SELECT", database.to_string().as_bytes()]);
             requests.push(&[b"UNLINK", key]);
         }
-        // The marker is in database 0.
+        // The pipe's other users expect database 0.
         requests.push(&[b"SELECT", b"0"]);
     })?)
 }
