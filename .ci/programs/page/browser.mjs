@@ -1,4 +1,4 @@
-// The status page in Chromium, while a node joins, keys move, and nodes are killed.
+// The status page in Chromium, under load, while a node joins, keys move, and nodes are killed.
 // FLOTILLA names the binary. With SCREENSHOTS, pictures go into that directory.
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -53,9 +53,20 @@ const shoot = (name) => SCREENSHOTS && page.screenshot({ path: `${SCREENSHOTS}/$
 await shows("verdict", "All is well");
 await shows("losses", "Any one node may fail");
 
-const load = start(`bench --at ${address(0)} --keys 400000 --workload mixed --rate 2000 --seconds 600`);
+// The load goes to another node than that of the page.
+const load = start(`bench --at ${address(1)} --keys 400000 --workload mixed --rate 2000 --seconds 600`);
 await shows("shards", "400,000");
 await shows("charts", /^[1-9][\d,]+commands/);
+await shows("memory", /400,000/);
+await shows("activities", "the cluster has no archive");
+flotilla("shell", "SETRANGE", MARKUP, "99999", "x");
+const cli = ["-p", ports[2], "-a", password, "--no-auth-warning"];
+const hot = spawn("redis-cli", [...cli, "-r", "-1", "-i", "0.002", "STRLEN", MARKUP], { stdio: "ignore" });
+children.push(hot);
+await page.locator("#load tr:nth-child(2)", { hasText: MARKUP }).waitFor({ timeout: 5000 });
+await shows("memory", MARKUP);
+const archiver = start(`backup --follow --to ${data}/archive --at ${address(0)}`);
+await shows("activities", /can restore the data of \d+ s ago/);
 flotilla("groups", "add", "mail", "--prefix", "bull:mail:");
 serve(3);
 await shows("nodes", address(3));
@@ -68,9 +79,24 @@ for (let round = 0; ; round++) {
 }
 flotilla("set", "shards", "4");
 await shows("shards", /(4,09\d.*){4}/);
+await shows("load", MARKUP);
+await shows("memory-note", "400,001 keys");
 await shoot("wide");
-load.kill();
-await once(load, "exit");
+for (const child of [load, hot, archiver]) child.kill("SIGKILL");
+flotilla("shell", "DEL", MARKUP);
+
+// A build takes some seconds only with many documents, which a script writes quickly.
+const documents = "for i = 1, 20000 do redis.call('HSET', 'doc:' .. KEYS[1] .. i, 't', string.rep('w' .. i .. ' x' .. i % 97 .. ' ', 20)) end";
+for (let round = 0; round < 5; round++) execFileSync("redis-cli", [...cli, "EVAL", documents, "1", `{${round}}`]);
+await shows("slow", /127\.0\.0\.1:\d+ user=defaultEVAL/);
+const isBuilding = () => page.locator("#activities", { hasText: "builds the index" }).waitFor({ timeout: 3000 }).then(() => true, () => false);
+for (let round = 0; ; round++) {
+  assert(round < 8, "the page shows no build");
+  const creation = start(`shell FT.CREATE texts${round} PREFIX 1 doc: SCHEMA t TEXT --at ${address(0)}`);
+  const [hasShown] = await Promise.all([isBuilding(), once(creation, "exit")]);
+  if (hasShown) break;
+}
+await shows("memory", "texts0");
 
 flotilla("groups", "add", "odd", "--key", MARKUP, "--no-wait");
 flotilla("shell", "ACL", "SETUSER", "watcher", "on", `>${password}`, "+flotilla|status");
@@ -81,10 +107,15 @@ for (const id of ["groups", "slow"]) {
   await shows(id, MARKUP);
   await shows(id, "This user lacks", restricted);
 }
+for (const id of ["load", "memory"]) await shows(id, "This user lacks +flotilla|top", restricted);
+flotilla("shell", "ACL", "SETUSER", "watcher", "+flotilla|top", "~doc:*");
+await shows("memory", "doc:*", restricted);
+assert.doesNotMatch(await restricted.locator("#memory").innerText(), /key:|texts0/);
 assert.equal(await page.locator("img").count(), 0);
 
 nodes[1].kill("SIGSTOP");
 await shows("reasons", "node 2 is hung");
+await shows("load-note", "without the clients of node 2");
 nodes[1].kill("SIGKILL");
 await shows("reasons", "node 2 is down");
 await shows("losses", "would stop without node");

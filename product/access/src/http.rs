@@ -27,6 +27,8 @@ pub enum HttpResource {
     Groups,
     /// The output of `SLOWLOG GET`.
     SlowLog,
+    /// The output of `FLOTILLA TOP`.
+    Top,
 }
 
 impl HttpResource {
@@ -36,6 +38,7 @@ impl HttpResource {
             Self::Status => &["FLOTILLA STATUS"],
             Self::Groups => &["FLOTILLA SHARDING"],
             Self::SlowLog => &["SLOWLOG GET"],
+            Self::Top => &["FLOTILLA TOP"],
             Self::DataShard => &["DUMP key", "PSYNC ? -1"],
             Self::MetaShard => &["DUMP key", "PSYNC ? -1", "ACL LIST"],
             Self::Pause => &["DUMP key", "PSYNC ? -1", "CLIENT PAUSE 0"],
@@ -54,25 +57,26 @@ pub enum HttpDenial {
 
 impl Users {
     /// Authorizes an HTTP request. `login` holds the request's user name and password, if any.
+    /// Returns that user.
     pub fn check_http(
         &self,
         login: Option<(&[u8], &[u8])>,
         resource: HttpResource,
-    ) -> Result<(), HttpDenial> {
+    ) -> Result<&Arc<User>, HttpDenial> {
         let user = match login {
             Some((name, password)) => self.authenticate(name, password),
             None => Some(self.default_user()).filter(|it| it.is_on() && it.needs_no_password()),
         };
         let user: &Arc<User> = user.ok_or(HttpDenial::Unauthenticated)?;
         if resource.commands().iter().all(|command| self.allows(user, command)) {
-            Ok(())
+            Ok(user)
         } else {
             Err(HttpDenial::Forbidden)
         }
     }
 
     /// Whether a user may run a command. A key in the command stands for all keys.
-    fn allows(&self, user: &User, command: &str) -> bool {
+    pub fn allows(&self, user: &User, command: &str) -> bool {
         let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
         let request = ArgsBuf::from_slices(&words);
         let Ok(spec) = resolve(request.as_args()) else { return false };
@@ -101,17 +105,17 @@ mod tests {
         let mut users = Users::default();
         users.set_renames(&renames);
         assert_eq!(users.check_http(None, HttpResource::SlowLog), Err(HttpDenial::Forbidden));
-        assert_eq!(users.check_http(None, Status), Ok(()));
+        assert!(users.check_http(None, Status).is_ok());
     }
 
     #[test]
     fn data_is_for_those_who_may_have_it() {
         let mut users = Users::default();
-        assert_eq!(users.check_http(None, MetaShard), Ok(()));
+        assert!(users.check_http(None, MetaShard).is_ok());
         users = Users::new(Some(PasswordHash::of(b"secret")));
         assert_eq!(users.check_http(None, Status), Err(HttpDenial::Unauthenticated));
         let check = |users: &Users, name: &str, password: &str, resource| {
-            users.check_http(Some((name.as_bytes(), password.as_bytes())), resource)
+            users.check_http(Some((name.as_bytes(), password.as_bytes())), resource).map(drop)
         };
         assert_eq!(check(&users, "default", "guess", Status), Err(HttpDenial::Unauthenticated));
         assert_eq!(check(&users, "default", "secret", MetaShard), Ok(()));

@@ -73,4 +73,4 @@ pub use renames::{RenameError, Renames};
 pub use secrets::Secrets;
 pub use selector::SelectorDescription;
 pub use user::{User, UserDescription};
-pub use users::{DEFAULT, LineError, TextError, Users, is_name, line};
+pub use users::{DEFAULT, LineError, TextError, Users, is_name, line, with_all_channels};

@@ -10,6 +10,9 @@ use std::collections::VecDeque;
 
 use crate::limits::{ENTRIES_MAX, OBJECT_BYTES_MAX};
 
+/// The log has at most this many entries, whatever `acllog-max-len` allows.
+const LEN_MAX: usize = 10_000;
+
 /// An identical denial within this many milliseconds is merged into the existing entry.
 const SAME_WITHIN_MS: u64 = 60_000;
 
@@ -17,11 +20,21 @@ const SAME_WITHIN_MS: u64 = 60_000;
 const LOOKED_AT: usize = 10;
 
 /// The entries of `ACL LOG`, newest first.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct AccessLog {
     entries: VecDeque<Entry>,
     /// The number of entries created since the node started, which is also the next entry's id.
     count: u64,
+    /// The setting `acllog-max-len`.
+    pub max_len: usize,
+    /// The number of denials for each [`Reason`], also of those whose entries are gone.
+    totals: [u64; 4],
+}
+
+impl Default for AccessLog {
+    fn default() -> Self {
+        Self { entries: VecDeque::new(), count: 0, max_len: ENTRIES_MAX, totals: [0; _] }
+    }
 }
 
 /// The kind of object that was denied.
@@ -91,6 +104,7 @@ impl AccessLog {
     /// milliseconds.
     pub fn add(&mut self, denial: Denial, client: String, now_ms: u64) {
         let Denial { reason, place, mut object, mut user, count } = denial;
+        self.totals[reason as usize] += count;
         for name in [&mut object, &mut user] {
             name.truncate(OBJECT_BYTES_MAX);
             name.shrink_to_fit();
@@ -118,7 +132,12 @@ impl AccessLog {
         });
         let entry = Entry { count: entry.count + count, client, last_ms: now_ms, ..entry };
         self.entries.push_front(entry);
-        self.entries.truncate(ENTRIES_MAX);
+        self.entries.truncate(self.max_len.min(LEN_MAX));
+    }
+
+    /// The number of denials for a reason since the start. As in Redis, nothing resets it.
+    pub fn total(&self, reason: Reason) -> u64 {
+        self.totals[reason as usize]
     }
 
     /// The entries, newest first.
@@ -162,7 +181,7 @@ mod tests {
             let key = number.to_string().repeat(1_000);
             log.add(denial(Reason::Key, &key), String::new(), number);
         }
-        assert_eq!(log.entries().len(), ENTRIES_MAX);
+        assert_eq!((log.entries().len(), log.total(Reason::Key)), (ENTRIES_MAX, 1_000));
         assert!(log.entries().all(|it| it.object.len() <= OBJECT_BYTES_MAX));
         assert_eq!(log.entries().next().map(|it| it.id), Some(999));
         log.clear();

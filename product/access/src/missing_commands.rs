@@ -43,9 +43,8 @@ const MISSING_OF_LATER_SERVERS: &str = "arcount ardel ardelrange arget argetrang
     client|import-source clusterscan cluster|cancelslotmigrations cluster|flushslot \
     cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats \
     cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset \
-    hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop script|show \
-    trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
-    vsetattr vsim";
+    script|show trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange \
+    vrem vsetattr vsim";
 
 /// The categories of Redis 8.8 and its modules that have no command here.
 const CATEGORIES: &str = "@array @bloom @cms @cuckoo @tdigest @timeseries @topk";

@@ -281,6 +281,11 @@ impl User {
         self.permissions.allows_key(key, KeyUse { reads: false, writes: false })
     }
 
+    /// Whether the user may read or write all keys with this prefix.
+    pub fn may_access_prefix(&self, prefix: &[u8]) -> bool {
+        self.permissions.allows_prefix(prefix, KeyUse::default())
+    }
+
     /// The permissions that the user's scripts carry; `None` if they may do everything.
     pub fn permissions_of_scripts(&self) -> Option<Named<'_>> {
         let (sha1, bytes) = self.encoded.as_ref()?;

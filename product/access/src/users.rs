@@ -152,6 +152,21 @@ impl Users {
     }
 }
 
+/// The rules as they count under `acl-pubsub-default allchannels`: a new user, a reset one and a
+/// selector begin with all channels.
+pub fn with_all_channels(rules: &[&[u8]], is_new: bool) -> Vec<Vec<u8>> {
+    const RULE: &[u8] = b"allchannels";
+    let mut all = Vec::from_iter(is_new.then(|| RULE.to_vec()));
+    for rule in rules {
+        let selector = rule.strip_prefix(b"(").map(|rest| [b"(", RULE, b" ", rest].concat());
+        all.push(selector.unwrap_or_else(|| rule.to_vec()));
+        if rule.eq_ignore_ascii_case(b"reset") {
+            all.push(RULE.to_vec());
+        }
+    }
+    all
+}
+
 /// Converts the error of a line's rules. If the error has redacted the whole rule as a possible
 /// password, the result names the rule by its position instead.
 fn located(error: RulesError, rules: &[&[u8]]) -> LineError {

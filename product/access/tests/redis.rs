@@ -132,7 +132,11 @@ fn tried(user: &User, words: &[&[u8]]) -> Value {
     let spec = resolve(request.as_args()).expect("a known command");
     match user.check(spec, request.as_args()) {
         Ok(()) => Value::Simple("OK".to_owned()),
-        Err(denied) => Value::Bulk(denied.dry_run(spec, request.as_args())),
+        Err(denied) => {
+            // Redis 7.0 does not name the user.
+            let text = denied.dry_run(spec, request.as_args(), b"");
+            Value::Bulk([b"This user", &text["User ".len()..]].concat())
+        }
     }
 }
 

@@ -29,7 +29,9 @@ fn answer(users: &mut Users, command: &Command) -> Result<String, String> {
             let spec = resolve(request.as_args()).map_err(|rejected| text(rejected.text()))?;
             Ok(match user.authorize(spec, request.as_args()) {
                 Ok(()) => "OK".to_owned(),
-                Err(Refusal::Denied(denied)) => text(denied.dry_run(spec, request.as_args())),
+                Err(Refusal::Denied(denied)) => {
+                    text(denied.dry_run(spec, request.as_args(), user.name()))
+                }
                 Err(Refusal::Sort(error)) => error,
             })
         }

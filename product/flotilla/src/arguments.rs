@@ -56,6 +56,8 @@ pub(crate) enum Verb {
     Shell(Shell),
     /// Show nodes, shards, leaders and lag
     Status(Status),
+    /// Show the hottest keys, the busiest clients and scripts, and what takes the memory
+    Top(flotilla_tools::top::Top),
     /// Remove nodes from the cluster, after moving their data to the other nodes
     Leave(Leave),
     /// Cancel the removal of nodes that `flotilla leave` started

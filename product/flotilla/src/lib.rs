@@ -33,7 +33,7 @@ use std::process::ExitCode;
 
 use flotilla_server::{LogFormat, LogLevel};
 use flotilla_tools::{
-    backup, groups, halted, locate, members, migrate, plan, restore, status, upgrade,
+    backup, groups, halted, locate, members, migrate, plan, restore, status, top, upgrade,
 };
 
 use crate::arguments::Verb;
@@ -64,6 +64,7 @@ pub fn run() -> ExitCode {
         Verb::NodeOfUp(node) => node::run_of_up(&node),
         Verb::Shell(shell) => shell::run(&shell),
         Verb::Status(status) => status::run(&status),
+        Verb::Top(asked) => top::run(&asked, terminal_size),
         Verb::Upgrade(upgrade) => upgrade::run(&upgrade),
         Verb::Retry(retry) => halted::retry(&retry),
         Verb::Skip(skip) => halted::skip(&skip),
@@ -119,6 +120,12 @@ fn prepare_process(verb: &Verb) {
     for warning in settings::variables::warnings(verb, std::env::vars_os()) {
         flotilla_server::warn(warning);
     }
+}
+
+/// The columns and the rows of the terminal.
+fn terminal_size() -> Option<top::TerminalSize> {
+    let (columns, rows) = rustyline::DefaultEditor::new().ok()?.dimensions()?;
+    Some((columns.into(), rows.into()))
 }
 
 /// Whether the reader of standard output, such as `head`, has closed the pipe. A broken network

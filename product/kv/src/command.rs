@@ -67,7 +67,7 @@ pub use flags::{Category, Family, Flag};
 pub use keys::KeysError;
 pub use local::{
     AclVerb, ClientVerb, ClusterVerb, CommandVerb, ConfigVerb, DebugVerb, FlotillaVerb,
-    LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
+    HotKeysVerb, LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
 };
 pub use missing_search::missing_search_error;
 pub use passwords::Passwords;

@@ -36,6 +36,7 @@ mod expiry;
 mod feeds;
 mod free_queue;
 mod item;
+mod key_facts;
 mod moving;
 mod observers;
 mod prefetch;
@@ -65,6 +66,7 @@ use flotilla_shard::{SLOTS, Slot};
 pub use self::changed_keys::{ChangeKind, ChangedKey, ChangedKeys, Writer};
 pub use self::databases::DatabaseSet;
 pub use self::digest::ItemDigest;
+pub use self::key_facts::{KeyCursor, KeyFacts};
 pub use self::prefetch::LOOKED_AT;
 pub use self::publication::{Message, Publication, Recorded};
 pub(crate) use self::scan::KeyPage;
@@ -133,6 +135,8 @@ pub struct Keyspace {
     lookups: (Counter, Counter),
     /// Number of purged keys. Not replicated state.
     pub(crate) expired: u64,
+    /// The same for the fields of hashes.
+    pub(crate) expired_fields: u64,
     /// Number of evicted keys. Not replicated state.
     pub(crate) evicted: u64,
     /// Number of changes to keys, for the save points. Not replicated state.
@@ -243,6 +247,7 @@ impl Keyspace {
             reads: Counter::default(),
             lookups: Default::default(),
             expired: 0,
+            expired_fields: 0,
             evicted: 0,
             changes: 0,
             all_changed_at: 0,

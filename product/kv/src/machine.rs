@@ -40,6 +40,7 @@ mod groups;
 mod growth;
 mod history;
 mod home;
+mod key_facts;
 mod locks;
 mod metered;
 pub(crate) mod moves;
@@ -416,6 +417,11 @@ impl Machine {
     /// Number of keys that this replica removed because they expired. Not replicated state.
     pub fn expired(&self) -> u64 {
         self.state.keyspace.expired
+    }
+
+    /// The same for the fields of hashes.
+    pub fn expired_fields(&self) -> u64 {
+        self.state.keyspace.expired_fields
     }
 
     /// Number of keys that expire.

@@ -124,6 +124,11 @@ impl Permissions {
         self.grants.iter().any(|grant| grant.allows_channel(name, is_pattern))
     }
 
+    /// Whether all keys under a prefix may be used in this way.
+    pub fn allows_prefix(&self, prefix: &[u8], wanted: KeyUse) -> bool {
+        self.grants.iter().any(|grant| grant.allows_all_under(prefix, wanted))
+    }
+
     /// Whether a key may be used in this way.
     pub fn allows_key(&self, key: &[u8], wanted: KeyUse) -> bool {
         self.grants.iter().any(|grant| grant.allows_key(key, wanted))

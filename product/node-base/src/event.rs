@@ -463,7 +463,10 @@ pub enum FileTask {
     /// `ACL SAVE`, with all users.
     Users(Vec<u8>),
     /// `ACL LOAD`.
-    LoadUsers,
+    LoadUsers {
+        /// Whether new users begin with all channels (`acl-pubsub-default`).
+        has_all_channels: bool,
+    },
 }
 
 /// The result of a [`FileTask`] that has succeeded.

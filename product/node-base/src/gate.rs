@@ -39,6 +39,10 @@ pub enum Gate {
     MeteredMemory,
     /// An argument may be as long as in Redis.
     LongArguments,
+    /// Nodes tell each other of their load, of the times of jobs, and of the uses of keys.
+    LoadReports,
+    /// A script's call names its user, and may forbid writes with `NOREPLICAS`.
+    ScriptErrorsOfRedis8,
 }
 
 impl Gate {

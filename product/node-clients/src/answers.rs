@@ -22,11 +22,12 @@ use flotilla_shard::ShardId;
 
 use crate::drops_in_steps::leaves_indexes;
 use crate::metadata::changes::awaits_confirmation;
+use crate::scripts::is_script;
 use crate::{Backend, Clients, search};
 
 impl Clients {
     /// Records a reply for the request's client, if the request has one, and fills the slot of a
-    /// command that is this one request. Returns whether the slow log needs the request's
+    /// command that is this one request. Returns whether the statistics need the request's
     /// arguments.
     ///
     /// With a `shard`, the request also stops counting as open there. A caller that passes `None`
@@ -48,7 +49,7 @@ impl Clients {
         caller.note_reply(kind == RequestKind::Write && !is_refusal(reply));
         let mut needs_args = false;
         if let ReplyTo::Client { place, .. } = to {
-            needs_args = self.stats.timing.note(caller.fill(place, reply));
+            needs_args = self.stats.note_reply(caller.fill(place, reply), reply.len());
         }
         caller.on_reply();
         needs_args
@@ -101,9 +102,12 @@ impl Clients {
         }
         // A `SELECT` or the like within a transaction counts only if the transaction has committed.
         caller.client.resolve_session_change(place, reply);
-        if self.stats.timing.note(caller.fill(place, reply))
+        let timed_command = caller.fill(place, reply);
+        self.stats.unsampled_scripts += u64::from(timed_command.spec.is_some_and(is_script));
+        if self.stats.note_reply(timed_command, reply.len())
             && let Some(command) = &command
         {
+            self.stats.profile.on_reply(caller.client.sender(), command.commands());
             self.stats.timing.set_shortened_example(conn, command.shortened());
         }
         if let Some(command) = &command {
@@ -116,9 +120,14 @@ impl Clients {
         }
     }
 
-    /// Gives the slow log the arguments of a command whose reply has asked for them.
+    /// Gives the slow log and the profile the command whose reply has asked for that.
     #[inline]
     pub fn set_example(&mut self, conn: ConnId, args: ArgsBuf) {
+        if self.stats.profile.awaits_command()
+            && let Some(caller) = self.connections.get(conn)
+        {
+            self.stats.profile.on_reply(caller.client.sender(), std::iter::once(args.as_args()));
+        }
         self.stats.timing.set_example(conn, args);
     }
 

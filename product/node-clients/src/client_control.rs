@@ -11,11 +11,12 @@
 //! up.
 //!
 //! A transaction takes steps 1 to 3 for each of its control commands before it starts. A cluster of
-//! one node, and the other ports, take only step 4.
+//! one node, and the other ports, take only step 4 ([`Reach`]).
+//!
+//! The reports of load (`load.rs`) are *listings* like `CLIENT LIST`, and go straight to the peers.
 
 use std::collections::BTreeSet;
 
-use flotilla_access::Users;
 use flotilla_kv::command::{Spec, resolve};
 use flotilla_kv::metadata::client_control::{CONTROLS_KEPT, store_control};
 use flotilla_kv::{Args, ArgsBuf};
@@ -25,6 +26,7 @@ use flotilla_node_base::gate::Gate;
 use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::{
     ClientsMessage, ControlAnswer, ControlId, ControlRequest, FoundClients, MonitorLines,
+    NodeReport,
 };
 use flotilla_node_requests::{ReplyTo, RequestKind, Requests};
 use flotilla_raft::Time;
@@ -44,6 +46,15 @@ use crate::{Backend, Clients};
 /// The most bytes of a command for all nodes. The meta shard keeps the last ones.
 const COMMAND_BYTES_MAX: usize = 16 << 10;
 const TOO_LONG: &[u8] = b"-ERR a command for the clients of all nodes has at most 16 KiB\r\n";
+/// `INFO keysizes` waits this much longer than other commands, for the scan of all keys.
+const SCAN_MICROS_MAX: u64 = 60_000_000;
+
+/// The nodes that get a request for a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    OwnNode,
+    AllNodes,
+}
 
 impl Clients {
     /// Lets all nodes run a client's current command, or the control commands of its transaction.
@@ -58,13 +69,14 @@ impl Clients {
     ) -> Option<Wait> {
         loop {
             let client = &self.connections.get(conn)?.client;
-            if !covers_all_nodes(facts, io, client) {
-                return None;
-            }
             if client.control_progress().is_some_and(|progress| progress.awaited.is_some()) {
                 return Some(Wait::Metadata);
             }
-            let (index, spec, args) = next_control(client, spec, self.users())?;
+            let reach_of = |spec: &Spec, args: Args<'_>| {
+                let command = ControlCommand::parse(spec, args, Some(self.users())).ok()?;
+                reach(facts, io, client, &command)
+            };
+            let (index, spec, args, reach) = next_control(client, spec, reach_of)?;
             // The client's earlier commands must have taken effect.
             if client.pending() > 0 {
                 return Some(Wait::Replies);
@@ -81,48 +93,51 @@ impl Clients {
             }
             let number = queues.next_number();
             progress.awaited = Some(number);
-            let id = ControlId { node: facts.me, incarnation: facts.origin.incarnation, number };
-            self.send_request(facts, io, queues, conn, id, (spec, args));
+            self.send_request(facts, io, queues, (Some(conn), number), (spec, args), reach);
         }
     }
 
-    /// Sends a client's command to all nodes, directly or through the meta shard.
-    fn send_request(
+    /// Sends a command to the nodes, directly or through the meta shard. Only the driver's
+    /// `FLOTILLA TOP` has no client.
+    pub(super) fn send_request(
         &mut self,
         facts: &Facts,
         io: &mut Io,
         queues: &mut Requests,
-        conn: ConnId,
-        id: ControlId,
+        (conn, number): (Option<ConnId>, u64),
         (spec, command): (&Spec, ArgsBuf),
+        reach: Reach,
     ) {
-        let Some(Caller { client, .. }) = self.connections.get(conn) else { return };
+        let client = conn.and_then(|conn| self.connections.get(conn)).map(|it| &it.client);
         let args = command.as_args();
+        let Ok(parsed) = ControlCommand::parse(spec, args, None) else { return };
+        let id = ControlId { node: facts.me, incarnation: facts.origin.incarnation, number };
         let words = args.iter().map(<[u8]>::to_vec).collect();
-        let request = ControlRequest { id, caller: client.public_id(), words };
-        let parsed = ControlCommand::parse(spec, args, None);
-        let is_monitor = matches!(parsed, Ok(ControlCommand::Monitor));
+        let request = ControlRequest { id, caller: client.map_or(0, Client::public_id), words };
+        let is_monitor = matches!(parsed, ControlCommand::Monitor);
+        let mut deadline = self.control_deadline(facts);
+        if matches!(parsed, ControlCommand::KeySizes) {
+            deadline = deadline + SCAN_MICROS_MAX;
+        }
         let mut awaited = BTreeSet::new();
         let mut version = None;
-        if let Ok(ControlCommand::List(_)) = parsed {
+        if let Some(client) = client.filter(|_| parsed.is_stored()) {
+            io.log(audit::requested(client, spec, args));
+            let store = store_control(&to_json(&request), is_monitor.then_some(facts.me));
+            queues.submit_to_meta(facts, RequestKind::Write, store, ReplyTo::Users { number });
+        } else {
             version = Some(0);
             awaited.insert(facts.me);
-            for node in io.linked_nodes() {
+            for node in io.linked_nodes().into_iter().filter(|_| reach == Reach::AllNodes) {
                 awaited.insert(node);
                 send(io, node, ClientsMessage::Run(request.clone()));
             }
             self.control.queue_listing(request);
             self.metadata.request_update();
-        } else {
-            io.log(audit::requested(client, spec, args));
-            let store = store_control(&to_json(&request), is_monitor.then_some(facts.me));
-            let reply_to = ReplyTo::Users { number: id.number };
-            queues.submit_to_meta(facts, RequestKind::Write, store, reply_to);
         }
-        let deadline = self.control_deadline(facts);
         let outcome = Ok(FoundClients::default());
         let open = OpenRequest { conn, command, is_monitor, version, awaited, outcome, deadline };
-        self.control.requests.insert(id.number, open);
+        self.control.requests.insert(number, open);
     }
 
     /// Runs the requests that the local replica has stored since the last call.
@@ -177,10 +192,12 @@ impl Clients {
         let Ok(command) = ControlCommand::parse(spec, args.as_args(), None) else { return };
         let mut answer = ControlAnswer::Done(FoundClients::default());
         match (&command, position) {
-            (ControlCommand::List(_), None) => {
-                answer = self.run_on_clients(facts, io, backend, &command, request.caller);
+            (_, None) if command.is_stored() => return,
+            // The end of the scan answers.
+            (ControlCommand::KeySizes, None) => {
+                return self.stats.key_scans.request(request.id, now);
             }
-            (_, None) => return,
+            (_, None) => answer = self.run_on_clients(facts, io, backend, &command, request.caller),
             (ControlCommand::Monitor, Some(position)) => {
                 if request.id.node != facts.me {
                     self.control.watchers.register(request.id.node, position);
@@ -207,7 +224,7 @@ impl Clients {
         self.send_answer(facts, io, request.id, answer);
     }
 
-    /// Closes, unblocks or lists the clients that a command selects.
+    /// Closes, unblocks or lists the clients that a command selects, or reports their load.
     fn run_on_clients(
         &mut self,
         facts: &Facts,
@@ -219,7 +236,11 @@ impl Clients {
         let Backend { shards, cluster, sharding, .. } = backend;
         let view =
             Overview { facts, io, shards, cluster, sharding, clients: self, now: facts.last_now };
-        let (found, action) = command.effect_on_others(caller, &view);
+        let (mut found, action) = command.effect_on_others(caller, &view);
+        if let ControlCommand::Top { .. } = command {
+            found.reports.push(NodeReport::Top(Box::new(view.top_report())));
+            self.look(shards, facts.last_now.time);
+        }
         if let Some(action) = action {
             self.act_on_clients(facts, io, backend, action);
         }
@@ -228,7 +249,13 @@ impl Clients {
         if bytes > LISTING_BYTES_MAX { ControlAnswer::TooLong } else { ControlAnswer::Done(found) }
     }
 
-    fn send_answer(&mut self, facts: &Facts, io: &mut Io, id: ControlId, answer: ControlAnswer) {
+    pub(super) fn send_answer(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        id: ControlId,
+        answer: ControlAnswer,
+    ) {
         if is_own(facts, id) {
             self.control.requests.on_answer(facts, facts.me, id.number, answer);
             self.metadata.request_update();
@@ -256,6 +283,7 @@ impl Clients {
                 self.metadata.request_update();
             }
             ClientsMessage::Answer(..) => {}
+            ClientsMessage::Rates(rates) => _ = self.stats.rates.note(node, rates, now),
             ClientsMessage::Pause(report) => {
                 if self.control.pause.on_report(report, now) {
                     self.connections.set_cluster_pause(self.control.pause.span(now));
@@ -347,34 +375,37 @@ impl Clients {
     }
 }
 
-/// Whether a client's control commands go to all nodes.
-fn covers_all_nodes(facts: &Facts, io: &Io, client: &Client) -> bool {
-    client.port_kind() == PortKind::Plain
-        && facts.has(Gate::ControlOfAllClients)
-        && !io.peers.map.is_empty()
+/// The nodes that run a client's command before its reply; `None` if this node does that at once.
+fn reach(facts: &Facts, io: &Io, client: &Client, command: &ControlCommand<'_>) -> Option<Reach> {
+    let is_plain = client.port_kind() == PortKind::Plain;
+    match command {
+        _ if !facts.has(Gate::ControlOfAllClients) => None,
+        _ if client.port_kind() == PortKind::Sentinel => None,
+        ControlCommand::Top { .. } => Some(Reach::AllNodes),
+        ControlCommand::KeySizes => Some(if is_plain { Reach::AllNodes } else { Reach::OwnNode }),
+        _ => (is_plain && !io.peers.map.is_empty()).then_some(Reach::AllNodes),
+    }
 }
 
-/// The next control command that all nodes must run before a client's current command `spec`, with
-/// its index in the transaction. An invalid command gets its error from this node alone.
+/// The next control command that the nodes must run before a client's current command `spec`, with
+/// its index in the transaction. An invalid command has no reach: this node alone refuses it.
 fn next_control<'a>(
     client: &'a Client,
     spec: &'static Spec,
-    users: &Users,
-) -> Option<(usize, &'static Spec, Args<'a>)> {
+    reach_of: impl Fn(&Spec, Args<'_>) -> Option<Reach>,
+) -> Option<(usize, &'static Spec, Args<'a>, Reach)> {
     let passed = client.control_progress().map_or(0, |progress| progress.passed);
-    let is_valid = |spec: &Spec, args: Args<'_>| {
-        is_control(spec) && ControlCommand::parse(spec, args, Some(users)).is_ok()
-    };
     if is_control(spec) {
-        return (passed == 0 && is_valid(spec, client.args())).then(|| (0, spec, client.args()));
+        let reach = reach_of(spec, client.args()).filter(|_| passed == 0)?;
+        return Some((0, spec, client.args(), reach));
     }
-    let is_due = |(_, queued): &(usize, &Queued)| {
-        queued.reply.is_none()
-            && queued.denied.is_none()
-            && is_valid(queued.spec, queued.args.as_args())
+    let is_due = |(_, it): &(usize, &Queued)| {
+        it.reply.is_none() && it.denied.is_none() && is_control(it.spec)
     };
-    let (index, queued) = client.queued()?.iter().enumerate().skip(passed).find(is_due)?;
-    Some((index, queued.spec, queued.args.as_args()))
+    let mut due = client.queued()?.iter().enumerate().skip(passed).filter(is_due);
+    due.find_map(|(index, Queued { spec, args, .. })| {
+        Some((index, *spec, args.as_args(), reach_of(spec, args.as_args())?))
+    })
 }
 
 /// Whether a request is one of this process.

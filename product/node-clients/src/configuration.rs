@@ -141,7 +141,7 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         io.log(audit::local(&caller.client, spec, None));
         let place = caller.client.defer_with_command();
-        let changes_users = *task == FileTask::LoadUsers;
+        let changes_users = matches!(*task, FileTask::LoadUsers { .. });
         if changes_users {
             // Later commands must see the new users.
             caller.begin_metadata_change();

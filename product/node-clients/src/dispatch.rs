@@ -63,6 +63,7 @@ use crate::metadata::reloads::Reload;
 use crate::plan::{CommandPlanner, has_outdated_map, shard_of};
 use crate::replication::{changes_data, refusal_of_import};
 use crate::stats::Stats;
+use crate::stats::key_samples::{SAMPLE_GAP, keys_of};
 use crate::users::audit;
 use crate::write_limits::WriteLimits;
 use crate::{Backend, Clients};
@@ -242,7 +243,7 @@ impl Clients {
         // entry.
         match self.metadata.try_reload(facts, backend.shards, backend.requests, caller, spec) {
             Reload::Answered => {
-                self.record_local_latency(conn);
+                self.record_local_reply(conn, 0);
                 return Start::Done;
             }
             Reload::Waits => return Start::Wait(Wait::Metadata),
@@ -552,8 +553,13 @@ fn read_by_lease(
     if caller.client.port_kind() == PortKind::Cluster {
         Branch::LeasedClusterRead.note();
     }
-    if stats.timing.note(caller.client.timed_command()) {
-        stats.timing.set_example(ConnId(caller.client.id()), caller.client.args().into());
+    let client = &caller.client;
+    if stats.leased_reads.is_multiple_of(SAMPLE_GAP) && spec.uses_keys() {
+        stats.key_samples.add(facts, keys_of(client.args()), SAMPLE_GAP);
+    }
+    if stats.note_reply(client.timed_command(), bytes) {
+        stats.profile.on_reply(client.sender(), std::iter::once(client.args()));
+        stats.timing.set_example(ConnId(client.id()), client.args().into());
     }
     true
 }

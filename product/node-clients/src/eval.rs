@@ -230,9 +230,14 @@ impl Clients {
         if let Some(caller) = self.connections.get(conn) {
             self.tracking.on_script_calls(&caller.client, &notes.calls);
         }
+        if !notes.calls.shown.is_empty() {
+            self.count_script_keys(facts, conn, &notes.calls.shown);
+        }
         // The keys of the script's commands show which keys should share a shard (P32).
         sharding.note_script(conn, std::mem::take(&mut notes.calls.shown));
         if let Some(caller) = self.connections.get_mut(conn) {
+            let calls = notes.calls.counts.iter().map(|called| u64::from(called.calls));
+            caller.client.counters.inner_commands += calls.sum::<u64>();
             self.acl.log_script_denials(facts, io, &mut caller.client, notes.denials);
             for spec in administrative {
                 io.log(audit::action(&caller.client, spec, "called by a script"));

@@ -12,7 +12,7 @@
 //! | `plan`, `pubsub`, `search`, `tracking` | a command's split by shard; subscriptions; the rounds of searches; the keys that clients cache |
 //! | `metadata` | the metadata lease |
 //! | `connection` | each client's protocol state and permissions; the table of clients, and why each waits |
-//! | `stats` | command counters, latencies, the slow log |
+//! | `stats` | command counters, latencies, the slow log; the load and the memory by name |
 //! | `settings` | the table of settings, and their values |
 //!
 //! The files beside this one are the *root*. They route commands ([`dispatch`]), replies
@@ -67,6 +67,7 @@ mod indexes;
 mod invalidations;
 pub mod leaving;
 mod lifecycle;
+mod load;
 pub mod local;
 mod local_ahead;
 mod local_commands;

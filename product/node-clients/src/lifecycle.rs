@@ -124,10 +124,14 @@ impl Clients {
         conn: ConnId,
         closing: Closing,
     ) {
+        io.links.new_connections.remove(&conn);
         if let Some(mut caller) = self.connections.remove(conn) {
             self.acl.log_denials(facts, io, &mut caller.client);
             log_connection(io, &caller.client, "client closed");
             if let Closing::Abort(why) = closing {
+                let closed = &mut self.stats.closed;
+                let is_own_limit = why.contains("client-output-buffer-limit");
+                *(if is_own_limit { &mut closed.for_output } else { &mut closed.for_memory }) += 1;
                 let remote = caller.client.remote();
                 let bytes = caller.client.unsent();
                 io.notice(Notice::Warning(format!(

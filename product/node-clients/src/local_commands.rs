@@ -119,15 +119,15 @@ impl Clients {
     fn complete_local(&mut self, conn: ConnId, change: ClientChange, reply: &[u8]) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         caller.client.complete_local(change, reply);
-        self.record_local_latency(conn);
+        self.record_local_reply(conn, reply.len());
     }
 
-    /// Records the latency of a command that the node has just answered itself.
-    pub(super) fn record_local_latency(&mut self, conn: ConnId) {
+    /// Records a reply of this length to a command that the node has just answered itself.
+    pub(super) fn record_local_reply(&mut self, conn: ConnId, bytes: usize) {
         if let Some(caller) = self.connections.get(conn)
-            && self.stats.timing.note(caller.client.timed_command())
+            && self.stats.note_reply(caller.client.timed_command(), bytes)
         {
-            self.stats.timing.set_example(conn, ArgsBuf::from(caller.client.args()));
+            self.set_example(conn, ArgsBuf::from(caller.client.args()));
         }
     }
 
@@ -231,7 +231,7 @@ impl Clients {
                 self.reconfigure(facts, io, backend.shards, changes, now);
             }
             NodeAction::Stop(shutdown) => self.shut_down(facts, io, backend.shards, shutdown),
-            NodeAction::Unblock { .. } | NodeAction::Close(_) => {
+            NodeAction::Unblock { .. } | NodeAction::Close(_) | NodeAction::HotKeys(_) => {
                 self.act_on_clients(facts, io, backend, action);
             }
             NodeAction::Pause { until, paused } => self.connections.begin_pause(until, paused),
@@ -265,7 +265,7 @@ impl Clients {
         }
     }
 
-    /// Performs an action that closes or unblocks clients.
+    /// Performs an action that closes, unblocks or tracks clients.
     pub(super) fn act_on_clients(
         &mut self,
         facts: &Facts,
@@ -277,6 +277,8 @@ impl Clients {
             self.unblock(facts, io, backend, ConnId(id), is_error);
         } else if let NodeAction::Close(conns) = action {
             self.close_all(facts, io, backend.shards, backend.requests, conns, Closing::Orderly);
+        } else if let NodeAction::HotKeys(command) = action {
+            self.control_hot_keys(facts, command);
         }
     }
 
@@ -294,6 +296,7 @@ impl Clients {
             self.settings.change(settings);
             self.stats.timing.configure(&self.settings);
             self.check_min_replicas(facts, shards);
+            self.acl.configure(&self.settings);
             self.tracking.configure(&self.settings);
             self.saves.configure(facts, &self.settings);
             self.connections.watch_timeouts(now.time);

@@ -23,7 +23,7 @@ use flotilla_node_io::Io;
 use flotilla_node_requests::{Intent, Requests, positions_of};
 use flotilla_node_shards::Shards;
 
-use crate::connection::{Queued, Start, Wait};
+use crate::connection::{Caller, Queued, Start, Wait};
 use crate::exec::{ExecPath, ExecPlan, ExecPlanner, plan_watch};
 use crate::pubsub::message_of;
 use crate::scripts::{Job, NodeView};
@@ -257,6 +257,10 @@ impl Clients {
             return;
         }
         self.stats.commands.count(queued.spec);
+        if let Some(Caller { client, .. }) = self.connections.get_mut(conn) {
+            client.counters.inner_commands += 1;
+            self.stats.profile.on_start(client.sender(), queued.spec, queued.args.as_args());
+        }
         if audit::is_administrative(queued.spec)
             && queued.denied.is_none()
             && let Some(caller) = self.connections.get(conn)

@@ -16,13 +16,13 @@ use flotilla_node_shards::primaries::Roles;
 use flotilla_resp::encode;
 use flotilla_shard::{ShardId, Slot};
 
-use crate::connection::{Census, Client};
+use crate::connection::{Census, Client, id_base_of};
 use crate::local::View;
 use crate::redis_replicas::RedisReplicaStatus;
 use crate::settings::Settings;
+use crate::stats::Stats;
 use crate::stats::activity::Traffic;
 use crate::stats::command_counts::CommandCount;
-use crate::stats::timing::Timing;
 use crate::status::report::Overview;
 use crate::status::{Process, Status};
 
@@ -86,6 +86,14 @@ impl View for Overview<'_> {
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {
         for caller in self.clients.connections.iter() {
             visit(&caller.client);
+        }
+        // A connection of the plain port counts against the limit of clients before its first byte.
+        for (_, new) in self.io.links.new_connections.iter() {
+            let since = Now { time: new.since, ..self.now };
+            let mut client =
+                Client::new(new.connected.clone(), self.options(), self.users(), since);
+            client.id_base = id_base_of(self.facts.me);
+            visit(&client);
         }
     }
 
@@ -174,8 +182,8 @@ impl View for Overview<'_> {
         self.clients.pubsub.introspect(verb, client.args(), client.port_kind(), out);
     }
 
-    fn timing(&self) -> &Timing {
-        &self.clients.stats.timing
+    fn stats(&self) -> &Stats {
+        &self.clients.stats
     }
 
     fn process(&self) -> Process {

@@ -88,6 +88,11 @@ impl Settings {
         self.text(name).parse().expect("an integer setting")
     }
 
+    /// Whether the setting `acl-pubsub-default` gives new users all channels.
+    pub(crate) fn grants_all_channels(&self) -> bool {
+        self.text("acl-pubsub-default") == "allchannels"
+    }
+
     /// The setting `stream-node-max-entries`, unless that is the default or sets no limit.
     pub(crate) fn stream_block_entries(&self) -> Option<u64> {
         let entries = self.number("stream-node-max-entries").unsigned_abs();

@@ -9,6 +9,7 @@
 
 use flotilla_node_base::event::{Notice, Now};
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
 use flotilla_node_io::Io;
 use flotilla_node_requests::Requests;
 use flotilla_node_shards::Shards;
@@ -115,17 +116,16 @@ impl Clients {
 
     /// Records the duration of a turn in the statistics, microseconds.
     #[inline]
-    pub fn note_turn(&mut self, io: &mut Io, now: Now, micros: u64) {
+    pub fn note_turn(&mut self, facts: &Facts, io: &mut Io, now: Now, micros: u64) {
         let stats = &mut self.stats;
         stats.turn_times.note(now.time, micros);
         stats.commands.end_turn(micros);
         stats.activity.note_turn(now.time, stats.commands.total());
-        let client_of = |conn| {
-            let client = &self.connections.get(conn)?.client;
-            Some((client.remote().to_owned(), client.name().to_owned()))
-        };
-        stats.timing.end_turn(now, micros, client_of, |args| io.pool.put_command(args));
-        if let Some(warning) = stats.timing.take_warning(now.time) {
+        let client_of = |conn| Some(self.connections.get(conn)?.client.sender().names());
+        let turn = (micros, facts.has(Gate::LoadReports));
+        stats.timing.end_turn(now, turn, client_of, |args| io.pool.put_command(args));
+        let warning = stats.timing.take_warning(now.time);
+        if let Some(warning) = warning.or_else(|| stats.commands.take_warning()) {
             io.notice(Notice::Warning(warning));
         }
     }
@@ -143,6 +143,7 @@ impl Clients {
             .min(self.tracking.deadline())
             .min(self.redis_replicas.deadline())
             .min(self.saves.deadline())
+            .min(self.load_deadline())
     }
 
     /// Runs the timers of searches, cursors and blocked commands that are due.
@@ -158,8 +159,8 @@ impl Clients {
         self.expire_blocked(facts, io, backend, now.time);
     }
 
-    /// Runs the timers of Redis replicas, save points, idle clients and `CLIENT PAUSE` that are
-    /// due.
+    /// Runs the timers of Redis replicas, save points, idle clients, `CLIENT PAUSE` and the
+    /// measurements of load that are due.
     pub fn run_connection_timers(
         &mut self,
         facts: &Facts,
@@ -172,5 +173,6 @@ impl Clients {
         self.check_save_points(facts, io, shards, now);
         self.close_timed_out(facts, io, shards, queues, now);
         self.connections.expire_pause(now);
+        self.run_load_timers(facts, io, shards, now);
     }
 }

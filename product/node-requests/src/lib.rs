@@ -41,10 +41,11 @@ pub mod shard_reply;
 mod window;
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::{ArgsBuf, WatchCheck};
+use flotilla_kv::{Args, ArgsBuf, WatchCheck};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::small_map::SmallMap;
+use flotilla_node_io::transport::codec::RequestNumber;
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
@@ -247,7 +248,12 @@ impl Requests {
 
     /// The owner of the pending write with this seq.
     pub fn owner_of_write(&self, shard: ShardId, seq: u64) -> Option<ReplyTo> {
-        self.queues.get(shard)?.owner_of_write(seq)
+        Some(self.pending(shard, RequestNumber::Write(seq))?.0)
+    }
+
+    /// The owner and the command of a pending request.
+    pub fn pending(&self, shard: ShardId, request: RequestNumber) -> Option<(ReplyTo, Args<'_>)> {
+        self.queues.get(shard)?.pending(request)
     }
 
     /// The time of the next request timeout or resend.

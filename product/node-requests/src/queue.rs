@@ -68,11 +68,13 @@ mod sending;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use flotilla_kv::Args;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::padding;
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::id_map::IdMap;
+use flotilla_node_io::transport::codec::RequestNumber;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
@@ -227,11 +229,18 @@ impl RequestQueue {
         }
     }
 
-    /// The owner of the write with this seq; `None` once the write has left `writes`. A completed
-    /// write in `gap` is still found, with its true owner.
-    pub(crate) fn owner_of_write(&self, seq: u64) -> Option<ReplyTo> {
-        let at = self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?;
-        Some(self.writes[at].reply_to)
+    /// The owner and the command of a request; `None` once the request has left the queue. A
+    /// completed write in `gap` is still found, with its true owner.
+    pub(crate) fn pending(&self, request: RequestNumber) -> Option<(ReplyTo, Args<'_>)> {
+        match request {
+            RequestNumber::Write(seq) => {
+                let at = self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?;
+                Some((self.writes[at].reply_to, self.writes[at].args.as_args()))
+            }
+            RequestNumber::Read(id) => {
+                self.reads.get(id).map(|it| (it.reply_to, it.args.as_args()))
+            }
+        }
     }
 
     /// Queues a request and counts it in `open`, the client's open requests in this shard. A

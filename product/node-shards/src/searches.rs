@@ -20,6 +20,7 @@ use flotilla_kv::rare::Limit;
 use flotilla_kv::{Machine, Origin};
 use flotilla_lua::Interrupt;
 use flotilla_node_base::facts::Facts;
+use flotilla_node_io::transport::codec::RequestNumber;
 use flotilla_search::{Distances, Scan};
 use flotilla_shard::ShardId;
 
@@ -64,7 +65,7 @@ struct ReadKey {
 /// A search for a job with the shard's table.
 #[derive(Debug)]
 pub(super) struct HeavySearch {
-    reads: HeavyReads,
+    pub(super) reads: HeavyReads,
     /// The results of the parts of the search's scan, once that scan has run.
     scanned: Option<Vec<Distances>>,
     /// The scan that the job has handed out in place of a reply.
@@ -105,6 +106,12 @@ impl Scans {
         let place = self.results.iter().position(|(key, _)| *key == own);
         let result = place.and_then(|place| self.results.remove(place));
         HeavySearch { reads, scanned: result.map(|(_, scanned)| scanned), scan: None }
+    }
+
+    /// The read that a part of a scan serves.
+    pub fn request_of(&self, job: &ScanJob) -> Option<(ShardId, Origin, RequestNumber)> {
+        let scan = self.under_way.get(&job.number)?;
+        Some((scan.read.shard, scan.read.origin, RequestNumber::Read(scan.id)))
     }
 
     /// Returns the next job for the driver.

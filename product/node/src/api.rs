@@ -194,7 +194,7 @@ impl Node {
 
     /// Records the total duration of the driver's last turn, microseconds.
     pub fn note_turn(&mut self, now: Now, micros: u64) {
-        self.clients.note_turn(&mut self.io, now, micros);
+        self.clients.note_turn(&self.facts, &mut self.io, now, micros);
     }
 
     /// Records the operating system's current statistics of the process.

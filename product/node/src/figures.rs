@@ -1,13 +1,15 @@
 //! A node's counters since its start, for `/metrics` and the status page; they complement
 //! [`Status`](flotilla_node_clients::status::Status).
 //!
-//! The counters are local: no other node's work is included. These methods only copy them, and
-//! reset nothing.
+//! The counters are local: no other node's work is included. The rates and the reports of load, for
+//! the page, cover all nodes.
 
 use flotilla_node_base::Durations;
+use flotilla_node_base::event::Now;
 use flotilla_node_clients::stats::activity::Traffic;
 use flotilla_node_clients::stats::command_counts::CommandCount;
 use flotilla_node_clients::status::Process;
+use flotilla_node_io::transport::codec::{NodeReport, Rates};
 
 use crate::node::Node;
 
@@ -18,6 +20,8 @@ pub struct Figures {
     pub traffic: Traffic,
     /// The number of clients blocked in a command such as `BLPOP`.
     pub blocked_clients: u64,
+    /// The number of clients that were refused at the limit of clients.
+    pub rejected_connections: u64,
     /// The statistics of each command that was called, by name.
     pub commands: Vec<CommandCount>,
     /// The number of errors with each code, such as `WRONGTYPE`.
@@ -32,30 +36,21 @@ pub struct Figures {
     pub process: Process,
 }
 
-/// An entry of the slow log.
-#[derive(Clone, Debug, serde::Serialize)]
-pub struct SlowCommand {
-    unix_seconds: u64,
-    micros: u64,
-    /// The command's words as the slow log has kept them, joined by spaces.
-    command: String,
-}
-
 impl Node {
-    /// Returns the newest entries of the slow log.
-    pub fn slow_commands(&self, count: usize) -> Vec<SlowCommand> {
-        let entries = self.clients.stats().timing.slow_log.entries().take(count);
-        entries
-            .map(|entry| {
-                let words: Vec<_> =
-                    entry.args.as_args().iter().map(String::from_utf8_lossy).collect();
-                SlowCommand {
-                    unix_seconds: entry.unix_seconds,
-                    micros: entry.micros,
-                    command: words.join(" "),
-                }
-            })
-            .collect()
+    /// Asks all nodes for their parts of `FLOTILLA TOP`, unless such a request is under way.
+    pub fn ask_for_top(&mut self) {
+        self.clients.ask_for_top(&self.facts, &mut self.io, &mut self.requests);
+    }
+
+    /// Takes the answers to the last such request, once all have arrived.
+    pub fn take_top(&mut self) -> Option<Vec<NodeReport>> {
+        self.clients.take_top()
+    }
+
+    /// Returns the traffic of the whole cluster, once a second. Each driver must call this
+    /// regularly, since its peers learn this node's traffic in that way.
+    pub fn measure_rates(&mut self, now: Now) -> Option<Rates> {
+        self.clients.measure_rates(&self.facts, &mut self.io, now.time)
     }
 
     /// Returns this node's counters.
@@ -66,6 +61,7 @@ impl Node {
         Figures {
             traffic: clients.stats().activity.traffic(clients.stats().commands.total()),
             blocked_clients: clients.blocked_count(),
+            rejected_connections: clients.stats().rejected_connections(),
             commands: clients.stats().commands.by_name(),
             errors: codes
                 .map(|(code, count)| (String::from_utf8_lossy(code).into_owned(), *count))

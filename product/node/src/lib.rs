@@ -73,9 +73,10 @@ pub mod laws {
 }
 
 pub use backup_cut::BackupCut;
-pub use figures::{Figures, SlowCommand};
+pub use figures::Figures;
 pub use flotilla_access::{
-    HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Renames, Secrets, Users,
+    HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Renames, Secrets, User, Users,
+    with_all_channels,
 };
 pub use flotilla_kv::Relocation;
 pub use flotilla_lua::REDIS_VERSION;
@@ -100,6 +101,7 @@ pub use flotilla_node_clients::settings::table::{SETTINGS, Setting, SettingScope
 pub use flotilla_node_clients::stats::activity::Traffic;
 pub use flotilla_node_clients::stats::command_counts::CommandCount;
 pub use flotilla_node_clients::status::readers::ReaderStatus;
+pub use flotilla_node_clients::status::top;
 pub use flotilla_node_clients::status::{
     CacheDatabase, CacheStatus, DatabaseQuota, HaltStatus, IndexBuildStatus, IoActivity,
     MoveStatus, NodeStatus, Process, ReplicaStatus, SentinelStatus, ShardStatus, Status,
@@ -110,7 +112,9 @@ pub use flotilla_node_cluster::settings::{
     ClusterSetting, SettingBackup, SettingRisk, SettingStore, SettingUnit,
 };
 pub use flotilla_node_cluster::skips::SKIPS_LEVEL;
-pub use flotilla_node_io::transport::codec::{PREFACE as LINK_PREFACE, describe_link};
+pub use flotilla_node_io::transport::codec::{
+    NodeReport, PREFACE as LINK_PREFACE, Rates, describe_link,
+};
 pub use flotilla_node_sharding::{ShardingReport, sharding_edit};
 pub use flotilla_node_shards::cache::tiny_sizes::refusal_of_limit;
 pub use flotilla_node_shards::cut::CutSnapshot;

@@ -52,7 +52,7 @@ impl Node {
         let conn = ConnId(connected.id);
         match connected.port_kind {
             PortKind::Plain => {
-                let newcomer = NewConnection { connected, buffer: Vec::new() };
+                let newcomer = NewConnection { connected, since: now.time, buffer: Vec::new() };
                 self.io.links.new_connections.insert(conn, newcomer);
             }
             PortKind::Cluster | PortKind::Sentinel => {
@@ -416,6 +416,10 @@ impl Node {
             (Control::Clients(message), Some(node)) => {
                 clients.on_clients_message(facts, io, node, message, now.time);
             }
+            (Control::JobTime(time), Some(_)) => self.on_job_time(time),
+            (Control::KeySamples(shard, samples), Some(_)) => {
+                shards.on_key_samples(facts, shard, &samples);
+            }
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }
@@ -521,7 +525,6 @@ impl Node {
     /// Handles the end of any connection: a client's, a link's, or one that was neither yet.
     pub(crate) fn on_closed(&mut self, conn: ConnId, now: Now) {
         let Some(link) = self.io.links.remove(conn) else {
-            self.io.links.new_connections.remove(&conn);
             let Self { facts, io, shards, requests, clients, .. } = self;
             return clients.close(facts, io, shards, requests, conn, Closing::Broken);
         };

@@ -21,19 +21,29 @@
 use flotilla_kv::snapshot::DetachedPart;
 use flotilla_lua::Interrupt;
 use flotilla_node_base::event::{ConnId, Now};
+use flotilla_node_base::gate::Gate;
 use flotilla_node_clients::connection::Conversion;
 use flotilla_node_clients::search::MergeJob;
 use flotilla_node_coordinator::ComputationJob;
+use flotilla_node_io::transport::codec::{Control, JobTime};
+use flotilla_node_requests::ReplyTo;
 use flotilla_node_shards::replica::offload::TableJob;
 use flotilla_node_shards::searches::ScanJob;
-use flotilla_shard::ShardId;
+use flotilla_raft::Time;
+use flotilla_shard::{NodeId, ShardId};
 
 use crate::node::Node;
 
 /// Work that may take long. The driver calls [`Job::run`] on any thread, and then returns the job
 /// through [`Node::finish_job`].
 #[derive(Debug)]
-pub struct Job(Work);
+pub struct Job {
+    work: Work,
+    /// The time at which the driver has taken the job.
+    taken_at: Time,
+    /// The time that the work has taken, microseconds, if the driver has measured it.
+    micros: Option<u64>,
+}
 
 #[derive(Debug)]
 enum Work {
@@ -52,9 +62,15 @@ enum Work {
 }
 
 impl Job {
+    /// Records the time that [`Job::run`] has taken, for the slow log and for `FLOTILLA TOP`.
+    /// Otherwise the job's wait for a thread counts too.
+    pub fn set_duration(&mut self, micros: u64) {
+        self.micros = Some(micros);
+    }
+
     /// Does the work.
     pub fn run(&mut self) {
-        match &mut self.0 {
+        match &mut self.work {
             Work::Table(job) => job.run(),
             Work::Load(_, part) => part.build(),
             Work::Computation(job) => job.run(),
@@ -73,7 +89,7 @@ impl Job {
     /// Whether only one search waits for the job. A job for which a whole shard waits should not
     /// queue behind such a job.
     pub fn is_search(&self) -> bool {
-        matches!(self.0, Work::Scan(_) | Work::Merge(_))
+        matches!(self.work, Work::Scan(_) | Work::Merge(_))
     }
 
     /// Whether the job's script was told to stop, so that the job will soon end. The job must still
@@ -84,7 +100,7 @@ impl Job {
 
     /// The flag by which a kill stops the job's script.
     fn interrupt(&self) -> Option<&Interrupt> {
-        match &self.0 {
+        match &self.work {
             Work::Table(job) => job.interrupt(),
             Work::Computation(job) => job.interrupt(),
             Work::Load(..) | Work::Conversion(..) | Work::Scan(_) | Work::Merge(_) => None,
@@ -97,29 +113,35 @@ impl Node {
     /// order here is no priority.
     #[inline]
     pub fn take_job(&mut self) -> Option<Job> {
+        Some(Job { work: self.take_work()?, taken_at: self.facts.last_now.time, micros: None })
+    }
+
+    #[inline]
+    fn take_work(&mut self) -> Option<Work> {
         let Self { shards, coordinator, clients, .. } = self;
         if let Some((conn, conversion)) = clients.connections_mut().take_conversion() {
-            return Some(Job(Work::Conversion(conn, conversion)));
+            return Some(Work::Conversion(conn, conversion));
         }
         if let Some((shard, part)) = shards.loading.take_job() {
-            return Some(Job(Work::Load(shard, part.into())));
+            return Some(Work::Load(shard, part.into()));
         }
         if let Some(scan) = shards.scans.take_job() {
-            return Some(Job(Work::Scan(scan)));
+            return Some(Work::Scan(scan));
         }
         if let Some(merge) = clients.take_merge_job() {
-            return Some(Job(Work::Merge(merge)));
+            return Some(Work::Merge(merge));
         }
         if let Some(table) = shards.take_job() {
-            return Some(Job(Work::Table(table)));
+            return Some(Work::Table(table));
         }
-        coordinator.take_job().map(|computation| Job(Work::Computation(computation)))
+        coordinator.take_job().map(Work::Computation)
     }
 
     /// Handles a job that has run, like an event of the present turn.
     pub fn finish_job(&mut self, now: Now, job: Job) {
+        self.report_time(&job.work, job.micros.unwrap_or(now.time.since(job.taken_at)));
         let Self { facts, io, shards, clients, .. } = self;
-        match job.0 {
+        match job.work {
             // After a fatal notice the node handles nothing more.
             _ if io.is_stopped => {}
             Work::Table(job) => shards.finish_job(facts, io, *job, now),
@@ -136,5 +158,50 @@ impl Node {
         // The job may have made a very long reply, whose copies will block this node and its
         // receiver. The peers must not take that for a failure.
         self.io.expect_long_turns(self.shards.replies.bytes.len(), now.time);
+    }
+
+    /// Tells the node of a job's client how long the job has taken. That node hears of it before
+    /// the reply, which comes from the shard's leader or from its own replica.
+    fn report_time(&mut self, work: &Work, micros: u64) {
+        let Self { facts, io, shards, clients, .. } = self;
+        let served = match work {
+            Work::Table(job) => job.request(),
+            Work::Scan(job) => shards.scans.request_of(job),
+            Work::Merge(job) => return clients.on_job_of_command(facts, job.conn, None, micros),
+            Work::Computation(job) => {
+                let client = job.client();
+                let place = client.places.first().copied();
+                return clients.on_job_of_command(facts, client.conn, place, micros);
+            }
+            Work::Load(..) | Work::Conversion(..) => None,
+        };
+        let Some((shard, origin, request)) = served else { return };
+        let time = JobTime { incarnation: origin.incarnation, shard, request, micros };
+        let leads = shards.replicas.get(shard).is_some_and(|replica| replica.lead.is_some());
+        if origin == facts.origin {
+            self.on_job_time(time);
+        } else if leads && facts.has(Gate::LoadReports) && io.peers.is_present(origin) {
+            io.queue_control(NodeId(origin.node), &Control::JobTime(time));
+        }
+    }
+
+    /// Passes the time of a job to the client whose request the job has served.
+    pub(crate) fn on_job_time(&mut self, time: JobTime) {
+        let Self { facts, requests, coordinator, clients, .. } = self;
+        let pending = requests.pending(time.shard, time.request);
+        let Some((to, args)) = pending.filter(|_| time.incarnation == facts.origin.incarnation)
+        else {
+            return;
+        };
+        // A peer's number may be of any size.
+        let micros = time.micros.min(u32::MAX.into());
+        match coordinator.owner_of(to) {
+            ReplyTo::Coordinator { number, .. } => {
+                if let Some(conn) = coordinator.clients_of(number).next() {
+                    clients.on_job_of_command(facts, conn, None, micros);
+                }
+            }
+            to => clients.on_job_of_request(facts, to, args, micros),
+        }
     }
 }

@@ -31,7 +31,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use flotilla_node::{Freshness, HttpDenial, HttpResource};
+use flotilla_node::top::Viewer;
+use flotilla_node::{Freshness, HttpDenial, HttpResource, User, Users};
 use flotilla_raft::Index;
 use flotilla_shard::{META, ShardId};
 use hyper::server::conn::http1;
@@ -258,20 +259,27 @@ async fn page_json(
     State(shared): State<Arc<SharedState>>,
     requester: Requester,
 ) -> Result<Response, Response> {
-    authorize(&shared, &requester, HttpResource::Status).await?;
+    let login = authorize(&shared, &requester, HttpResource::Status).await?;
     // Without a current status, the page shows the reason that `/readyz` gives.
-    let Some(status) = shared.status().filter(|_| shared.is_responsive()) else {
+    let (Some(status), Some(login)) = (shared.status().filter(|_| shared.is_responsive()), login)
+    else {
         return Err(readyz(State(shared)).await.into_response());
     };
-    // These two parts name keys, and need permissions of their own. A refusal only omits the part.
-    let (groups, slow_log) = tokio::join!(
+    // These parts name keys, and need permissions of their own. A refusal only omits the part.
+    let (groups, slow_log, top) = tokio::join!(
         authorize(&shared, &requester, HttpResource::Groups),
-        authorize(&shared, &requester, HttpResource::SlowLog)
+        authorize(&shared, &requester, HttpResource::SlowLog),
+        authorize(&shared, &requester, HttpResource::Top)
     );
+    let permitted =
+        page::Permitted { groups: groups.is_ok(), slow_log: slow_log.is_ok(), top: top.is_ok() };
+    // Only the logins of these parts are known to be current.
+    let (users, user) = top.or(slow_log).ok().flatten().unwrap_or(login);
+    shared.page().is_wanted = true;
     // The copy keeps the lock short, since the lane waits for it.
     let data = shared.page().clone();
-    let mut body = data.json(groups.is_ok(), slow_log.is_ok());
-    body["status"] = serde_json::json!(status);
+    let body =
+        data.json(&status, Viewer { users: &users, user: &user, count: page::ROWS }, permitted);
     Ok((
         [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")],
         body.to_string(),
@@ -402,7 +410,8 @@ impl<S: Sync> FromRequestParts<S> for Requester {
     }
 }
 
-/// Checks a request's address, login and permissions. The error is the response for the client.
+/// Checks a request's address, login and permissions. Returns all users and the request's, unless
+/// the node is starting. The error is the response for the client.
 ///
 /// The published users count only while the node's metadata lease holds, which promises that they
 /// include every acknowledged change (P19). Otherwise a revoked password could still fetch a
@@ -412,7 +421,7 @@ async fn authorize(
     shared: &SharedState,
     requester: &Requester,
     resource: HttpResource,
-) -> Result<(), Response> {
+) -> Result<Option<(Arc<Users>, Arc<User>)>, Response> {
     // A foreign web page can make a browser on this machine send a request, which would pass for
     // the operator's. A browser names that page in each `POST`, and the tools name none.
     if requester.headers.contains_key(header::ORIGIN) && requester.is_post {
@@ -425,7 +434,7 @@ async fn authorize(
         else {
             // The lane publishes users before its first status, so the status is still empty.
             return if resource == HttpResource::Status {
-                Ok(())
+                Ok(None)
             } else {
                 Err(unavailable(STARTING))
             };
@@ -449,7 +458,8 @@ async fn authorize(
     let login = requester.headers.get(header::AUTHORIZATION);
     let login = login.and_then(|it| credentials(it.as_bytes()));
     let login = login.as_ref().map(|(name, password)| (&name[..], &password[..]));
-    users.check_http(login, resource).map_err(|denial| match denial {
+    let user = users.check_http(login, resource).cloned();
+    user.map(|user| Some((users, user))).map_err(|denial| match denial {
         HttpDenial::Unauthenticated => {
             let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"flotilla\"")];
             let text = "a user name and password are required\n";

@@ -94,7 +94,8 @@ pub use flotilla_node::{
     Cause, FileOutcome, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel,
     MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, Renames,
     ReplicaStatus, SENTINEL_MASTER_NAME, SETTINGS, Serve, Setting, SettingScope, ShardStatus,
-    Startup, Status, Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit,
+    Startup, Status, Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit, top,
+    with_all_channels,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use io_threads::IoThreads;

@@ -139,12 +139,17 @@ pub(crate) fn nodes_on_host(layout: &Layout, me: flotilla_shard::NodeId) -> usiz
 /// The default limit: the least that the machine's memory, the rlimits and the container's limits
 /// give. Returns `u64::MAX` if none is known.
 pub fn default_limit() -> u64 {
-    let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text));
+    let machine = machine_bytes();
     let own = [Resource::As, Resource::Data].map(|what| getrlimit(what).current);
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let groups = limits_of_groups(&groups, |file| read_to_string(file).ok());
     let known = own.into_iter().flatten().chain(machine).map(|it| it / 100 * MACHINE_PERCENT);
     known.chain(groups.into_iter().map(within_container)).min().unwrap_or(u64::MAX)
+}
+
+/// The machine's total memory.
+pub(crate) fn machine_bytes() -> Option<u64> {
+    total_of(&read_to_string("/proc/meminfo").ok()?)
 }
 
 /// Parses the machine's total memory from `/proc/meminfo`.

@@ -124,6 +124,8 @@ pub(crate) struct Network {
     accepted_open: usize,
     /// The limit of clients.
     accepted_max: usize,
+    /// The number of clients that were refused at that limit.
+    rejected: u64,
     /// Whether connections are accepted; otherwise they wait in the listeners' backlogs.
     is_accepting: bool,
     /// Counts the running relays ([`relay`]): each holds a clone.
@@ -188,6 +190,7 @@ impl Network {
             accepted: 0,
             accepted_open: 0,
             accepted_max,
+            rejected: 0,
             is_accepting: true,
             relays: Arc::default(),
             woken: false,
@@ -220,6 +223,11 @@ impl Network {
     /// Returns the limit of accepted connections.
     pub(crate) fn accepted_max(&self) -> usize {
         self.accepted_max
+    }
+
+    /// The number of clients that were refused at that limit.
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected
     }
 
     /// The open sockets that count against that limit.

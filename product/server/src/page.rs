@@ -1,17 +1,17 @@
 //! The status page of the HTTP port: its files, and its data.
 //!
-//! The event loop calls [`PageData::update`] whenever it publishes its status, and so takes a
-//! sample each second. The HTTP thread (`admin.rs`) checks the user's permissions, and serves the
-//! data as `/page.json`, which `page/page.js` draws. Samples cover only this node, and only the
-//! last five minutes.
+//! The event loop calls [`PageData::update`] whenever it publishes its status. The HTTP thread
+//! (`admin.rs`) checks the user's permissions, and serves the data as `/page.json`, which
+//! `page/page.js` draws. The samples cover the whole cluster and the last hour. The reports of load
+//! cost more, so the node asks for them only after a request of the page.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use flotilla_node::{Durations, Node, SlowCommand};
+use flotilla_node::top::{Top, Viewer};
+use flotilla_node::{Node, NodeReport, Rates, Status};
 use flotilla_shard::sharding::{Group, Sharding};
 use serde_json::{Value, json};
-
-use crate::shared_state::Report;
 
 /// The path, the content type and the text of each file.
 pub(crate) const FILES: [(&str, &str, &str); 3] = [
@@ -23,90 +23,114 @@ pub(crate) const FILES: [(&str, &str, &str); 3] = [
 pub(crate) const SECURITY_POLICY: &str =
     "default-src 'self'; img-src data:; frame-ancestors 'none'";
 
-/// The least time between two samples.
-const SAMPLE_MS: u64 = 1_000;
+/// A sample of the history stands for this many measurements, which are a second apart.
+const MEASUREMENTS_PER_SAMPLE: u64 = 5;
 /// Older samples are dropped.
-const HISTORY_MS: u64 = 300_000;
-const SLOW_COMMANDS_MAX: usize = 10;
+const HISTORY_MS: u64 = 3_600_000;
+/// Older reports of load are dropped.
+const REPORTS_MS: u64 = 10_000;
+/// The rows of each table of load.
+pub(crate) const ROWS: usize = 10;
 
 /// The page's data beyond the node's status.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PageData {
     /// Oldest first.
     samples: VecDeque<Sample>,
-    /// The node's counters at the last sample.
-    totals: Totals,
+    /// The last measurement.
+    latest: Sample,
     /// The groups of keys that stay in one shard, and the running move of keys.
     sharding: Option<Sharding>,
-    slow_commands: Vec<SlowCommand>,
+    /// Whether the page has been requested since the node last asked for reports.
+    pub(crate) is_wanted: bool,
+    /// The nodes' parts of `FLOTILLA TOP`, with this node's uptime at their arrival.
+    reports: Option<(u64, Arc<[NodeReport]>)>,
 }
 
-/// The counters whose growth a sample shows.
-#[derive(Clone, Debug, Default)]
-struct Totals {
-    commands: u64,
-    errors: u64,
-    times: Durations,
-}
-
-/// The figures of about one second.
-#[derive(Clone, Copy, Debug)]
+/// The figures of one or more measurements: the sums of the rates, and the peaks of the others.
+#[derive(Clone, Copy, Debug, Default)]
 struct Sample {
     uptime_ms: u64,
-    commands_per_second: u64,
-    errors_per_second: u64,
+    measurements: u64,
+    commands: u64,
+    errors: u64,
     p99_micros: u64,
+    /// The memory of the node that uses most.
     memory_bytes: u64,
 }
 
+/// The parts of the page that need permissions of their own, and whether a user has these.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Permitted {
+    pub(crate) groups: bool,
+    pub(crate) slow_log: bool,
+    pub(crate) top: bool,
+}
+
 impl PageData {
-    /// Takes a sample if one is due.
-    pub(crate) fn update(&mut self, node: &Node, Report { status, figures, .. }: &Report) {
+    /// Takes the node's news, and the cluster's `rates` if the node has just measured them.
+    pub(crate) fn update(&mut self, node: &mut Node, status: &Status, rates: Option<Rates>) {
         self.sharding = node.sharding().map(|report| report.sharding);
-        let uptime_ms = status.uptime_ms;
-        let elapsed_ms =
-            uptime_ms.saturating_sub(self.samples.back().map_or(0, |last| last.uptime_ms));
-        if elapsed_ms < SAMPLE_MS {
-            return;
+        self.reports.take_if(|(at_ms, _)| *at_ms + REPORTS_MS < status.uptime_ms);
+        if let Some(reports) = node.take_top() {
+            self.reports = Some((status.uptime_ms, reports.into()));
         }
-        let totals = Totals {
-            commands: status.commands,
-            errors: status.errors,
-            times: figures.command_times.clone(),
-        };
-        let Totals { commands, errors, times } = std::mem::replace(&mut self.totals, totals);
-        // `CONFIG RESETSTAT` lowers the totals.
-        let rate = |now: u64, before| now.saturating_sub(before) * 1_000 / elapsed_ms;
-        self.samples.retain(|sample| sample.uptime_ms + HISTORY_MS >= uptime_ms);
-        self.samples.push_back(Sample {
-            uptime_ms,
-            commands_per_second: rate(status.commands, commands),
-            errors_per_second: rate(status.errors, errors),
-            p99_micros: p99_since(&figures.command_times, &times),
-            memory_bytes: status.used_memory,
-        });
-        self.slow_commands = node.slow_commands(SLOW_COMMANDS_MAX);
+        if std::mem::take(&mut self.is_wanted) {
+            node.ask_for_top();
+        }
+        if let Some(rates) = rates {
+            let memories = status.health.nodes.iter().map(|node| node.used_memory);
+            self.add(status.uptime_ms, rates, memories.fold(status.used_memory, u64::max));
+        }
     }
 
-    /// The data as JSON. Groups and slow commands name keys, and so need permissions of their own.
-    /// A part that the user may not see is `null`.
-    pub(crate) fn json(&self, with_groups: bool, with_slow_commands: bool) -> Value {
-        let sample = |it: &Sample| {
-            json!({
-                "uptime_ms": it.uptime_ms,
-                "commands_per_second": it.commands_per_second,
-                "errors_per_second": it.errors_per_second,
-                "p99_micros": it.p99_micros,
-                "memory_bytes": it.memory_bytes,
-            })
-        };
+    fn add(&mut self, uptime_ms: u64, rates: Rates, memory_bytes: u64) {
+        let Rates { commands_per_second: commands, errors_per_second: errors, p99_micros } = rates;
+        self.latest =
+            Sample { uptime_ms, measurements: 1, commands, errors, p99_micros, memory_bytes };
+        let open = self.samples.pop_back_if(|last| last.measurements < MEASUREMENTS_PER_SAMPLE);
+        let open = open.unwrap_or_default();
+        self.samples.push_back(Sample {
+            uptime_ms,
+            measurements: open.measurements + 1,
+            commands: open.commands.saturating_add(commands),
+            errors: open.errors.saturating_add(errors),
+            p99_micros: open.p99_micros.max(p99_micros),
+            memory_bytes: open.memory_bytes.max(memory_bytes),
+        });
+        while self.samples.pop_front_if(|first| first.uptime_ms + HISTORY_MS < uptime_ms).is_some()
+        {
+        }
+    }
+
+    /// The data as JSON. A part that the user may not see is `null`.
+    pub(crate) fn json(&self, status: &Status, viewer: Viewer<'_>, permitted: Permitted) -> Value {
         let moving = self.sharding.as_ref().and_then(|it| it.moving.as_ref());
         let groups = self.sharding.iter().flat_map(|it| &it.groups);
+        let reports = self.reports.as_ref().map_or(&[][..], |(_, reports)| reports);
+        let mut top = Top::of(reports, status, viewer);
         json!({
-            "samples": self.samples.iter().map(sample).collect::<Value>(),
+            "status": status,
+            "samples": self.samples.iter().map(Sample::json).collect::<Value>(),
+            "latest": self.latest.json(),
             "moving": moving.map(|it| json!({ "from": it.from, "to": it.to, "slots": it.slots })),
-            "groups": with_groups.then(|| groups.map(group_json).collect::<Value>()),
-            "slow_commands": with_slow_commands.then_some(&self.slow_commands),
+            "groups": permitted.groups.then(|| groups.map(group_json).collect::<Value>()),
+            "slow_commands": top.slow_log.take().filter(|_| permitted.slow_log),
+            "activities": std::mem::take(&mut top.activities),
+            "top": permitted.top.then_some(top),
+        })
+    }
+}
+
+impl Sample {
+    fn json(&self) -> Value {
+        let mean = |sum: u64| sum.div_ceil(self.measurements.max(1));
+        json!({
+            "uptime_ms": self.uptime_ms,
+            "commands_per_second": mean(self.commands),
+            "errors_per_second": mean(self.errors),
+            "p99_micros": self.p99_micros,
+            "memory_bytes": self.memory_bytes,
         })
     }
 }
@@ -119,13 +143,20 @@ fn group_json(group: &Group) -> Value {
     json!({ "name": group.name, "shard": group.shard, "members": members })
 }
 
-/// The 99th percentile of the latencies that `before` lacks, rounded up to a bucket's bound.
-fn p99_since(all: &Durations, before: &Durations) -> u64 {
-    const HOUR_MICROS: u64 = 3_600_000_000;
-    let mut recent = Durations::default();
-    for ((micros, count), (_, earlier)) in all.all_buckets().zip(before.all_buckets()) {
-        recent.record(micros, count.saturating_sub(earlier));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_covers_last_hour() {
+        let mut data = PageData::default();
+        for second in 1..=5_000 {
+            let rates = Rates { commands_per_second: second % 5 * 10, ..Rates::default() };
+            data.add(second * 1_000, rates, second);
+        }
+        assert_eq!(data.samples.len(), 721);
+        let first = data.samples[0].json();
+        assert_eq!(first["uptime_ms"], 5_000_000 - HISTORY_MS);
+        assert_eq!(first["commands_per_second"], 20);
     }
-    // The last bucket has no bound, so an hour stands in for it.
-    recent.value_at((recent.count() * 99).div_ceil(100)).unwrap_or(0).min(HOUR_MICROS)
 }

@@ -142,7 +142,9 @@ pub(crate) fn run_node(
     let file_maker = helper::start("file maker", disk.another(), network.waker())?;
     let remover = helper::start("file remover", disk.another(), network.waker())?;
     let run = |mut job: Job| {
+        let began = Instant::now();
         job.run();
+        job.set_duration(began.elapsed().as_micros() as u64);
         Some(job)
     };
     let threads = node.options().job_threads;

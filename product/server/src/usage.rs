@@ -2,11 +2,15 @@
 //!
 //! The node makes no system call, so the event loop reads these figures and passes them on.
 
+use std::sync::LazyLock;
+
 use flotilla_node::Process;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeVal;
 
-use crate::memory::resident_memory;
+use crate::memory::{machine_bytes, resident_memory};
+
+static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(|| machine_bytes().unwrap_or(0));
 
 /// Returns the id, resident memory and CPU times of this process. An unknown figure is 0.
 pub(crate) fn process() -> Process {
@@ -16,7 +20,8 @@ pub(crate) fn process() -> Process {
     };
     let id = std::process::id();
     let resident_bytes = resident_memory();
-    let unknown = Process { id, resident_bytes, ..Process::default() };
+    let system_memory_bytes = *MACHINE_BYTES;
+    let unknown = Process { id, resident_bytes, system_memory_bytes, ..Process::default() };
     getrusage(UsageWho::RUSAGE_SELF).map_or(unknown, |usage| Process {
         user_micros: micros(usage.user_time()),
         system_micros: micros(usage.system_time()),

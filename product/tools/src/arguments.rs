@@ -1,8 +1,8 @@
 //! The flags of the tools, as `clap` parses them. The crate `flotilla` builds its subcommands from
 //! these types.
 //!
-//! The doc comments of these types are the help texts. `import`, `export`, `compare`, `groups` and
-//! `changes` declare their flags in their own modules.
+//! The doc comments of these types are the help texts. `import`, `export`, `compare`, `groups`,
+//! `top` and `changes` declare their flags in their own modules.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

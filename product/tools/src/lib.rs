@@ -21,6 +21,7 @@ pub mod read_only;
 pub mod restore;
 pub mod settings;
 pub mod status;
+pub mod top;
 pub mod units;
 pub mod upgrade;
 

@@ -375,7 +375,9 @@ impl NodeView {
             max_memory: own.map_or(0, |status| status.max_memory),
             shortages: own.map_or_default(|status| status.shortages.clone()),
             incarnation: own.map_or(0, |status| status.incarnation),
-            starts: own.map_or(0, |status| status.incarnation & STARTS),
+            starts: own.map_or(0, |it| {
+                (it.incarnation & STARTS).saturating_sub(it.has_restarted_to_join.into())
+            }),
             disk: own.map_or(0, |status| status.disk),
             process: own.map_or(0, |status| status.process),
             silence: String::new(),

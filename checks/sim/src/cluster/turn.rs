@@ -170,6 +170,7 @@ impl Cluster {
                 Some(pool) => self.queue_job(pool, work),
                 None => self.trial_micros,
             };
+            job.set_duration(extra);
             let delay = self.delay(self.config.latency) + extra;
             if job.is_killable() {
                 self.machines[at].causes.extend(Cause::LongScript, self.now + delay);

@@ -35,6 +35,16 @@ const MASKED_FIELDS: [&str; 7] = [
     "pids-tracked",
     "iids-tracked",
 ];
+/// Fields of `XINFO STREAM` that are absent below level 6 while they have these values.
+const UNUSED_FIELDS: [(&str, i64); 7] = [
+    ("idmp-duration", 100),
+    ("idmp-maxsize", 100),
+    ("pids-tracked", 0),
+    ("iids-tracked", 0),
+    ("iids-added", 0),
+    ("iids-duplicates", 0),
+    ("nacked-count", 0),
+];
 /// The database in which the model restores a reply of `DUMP`, or tries a command.
 const SCRATCH: u8 = 2;
 
@@ -305,6 +315,13 @@ fn without_times(reply: &Value) -> Value {
         let name = at.checked_sub(1).and_then(|before| parts[before].as_bytes());
         (is_pending_entry && at == 2) || MASKED_FIELDS.iter().any(|it| Some(it.as_bytes()) == name)
     };
-    let kept = (0..parts.len()).filter(|at| !is_masked(*at));
+    let is_unused = |at: usize| {
+        let [Value::Bulk(name), Value::Integer(number), ..] = &parts[at..] else { return false };
+        UNUSED_FIELDS.iter().any(|(known, unused)| {
+            known.as_bytes() == name && (number == unused || MASKED_FIELDS.contains(known))
+        })
+    };
+    let is_dropped = |at: usize| is_masked(at) || is_unused(at) || is_unused(at.saturating_sub(1));
+    let kept = (0..parts.len()).filter(|at| !is_dropped(*at));
     Value::Array(kept.map(|at| without_times(&parts[at])).collect())
 }

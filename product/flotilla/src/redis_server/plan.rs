@@ -20,7 +20,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_server::{
     Config, FirstUsers, LinkSecrets, Listening, PasswordHash, Renames, SETTINGS, Setting,
-    SettingScope, Users, is_local, refusal_of_limit, resolve,
+    SettingScope, Users, is_local, refusal_of_limit, resolve, with_all_channels,
 };
 
 use super::rewrite::RedisFiles;
@@ -215,7 +215,7 @@ impl Plan {
 
     /// Checks the rules of a `user` directive, and keeps the directive for [`Plan::add_users`].
     fn add_user(&mut self, directive: &Directive) -> anyhow::Result<()> {
-        let name = define_user(&mut Users::default(), directive)?;
+        let name = define_user(&mut Users::default(), directive, false)?;
         // The second line would drop the restrictions of the first. But `CONFIG REWRITE` repeats
         // the users of flags and included files, and the next start must accept that.
         if let Some(earlier) = self.users.insert(name, directive.clone()) {
@@ -496,18 +496,20 @@ impl Plan {
             options.password = Some(password);
             options.startup.users = Some(FirstUsers::Password(password));
         }
+        let has_all_channels =
+            self.changeable.get("acl-pubsub-default").is_some_and(|it| it == "allchannels");
         let mut users = Users::new(options.password);
         if let Some(path) = self.path("aclfile") {
             ensure!(
                 self.users.is_empty(),
                 "there are both user lines and an aclfile: keep one kind"
             );
-            users = read_users(&path, options.password)?;
+            users = read_users(&path, options.password, has_all_channels)?;
         } else if self.users.is_empty() {
             return Ok(());
         } else {
             for directive in self.users.values() {
-                define_user(&mut users, directive)?;
+                define_user(&mut users, directive, has_all_channels)?;
             }
         }
         options.startup.users = Some(FirstUsers::All(Arc::new(users)));
@@ -521,7 +523,11 @@ fn evicts(config: &Config) -> bool {
 }
 
 /// Sets the user of a `user` directive, and returns the user's name.
-fn define_user(users: &mut Users, directive: &Directive) -> anyhow::Result<Vec<u8>> {
+fn define_user(
+    users: &mut Users,
+    directive: &Directive,
+    has_all_channels: bool,
+) -> anyhow::Result<Vec<u8>> {
     let is_flag = directive.line.is_none();
     let words: Vec<&[u8]> = match &directive.words[..] {
         // On a command line, the name and the rules may be one word.
@@ -529,14 +535,20 @@ fn define_user(users: &mut Users, directive: &Directive) -> anyhow::Result<Vec<u
         words => words.iter().map(Vec::as_slice).collect(),
     };
     let (name, rules) = words.split_first().context("the user's name is missing")?;
-    users.define(name, rules)?;
+    if has_all_channels {
+        let is_new = true;
+        let rules = with_all_channels(rules, is_new);
+        users.define(name, &rules.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+    } else {
+        users.define(name, rules)?;
+    }
     Ok(name.to_vec())
 }
 
 /// Whether a `user` line has exactly the form in which `CONFIG REWRITE` writes it.
 fn is_rewritten(directive: &Directive) -> bool {
     let mut users = Users::default();
-    let Ok(name) = define_user(&mut users, directive) else { return false };
+    let Ok(name) = define_user(&mut users, directive, false) else { return false };
     let rules = directive.words[1..].join(&b' ');
     directive.line.is_some() && users.find(&name).is_some_and(|user| user.rules() == rules)
 }

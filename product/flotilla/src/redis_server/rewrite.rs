@@ -80,9 +80,10 @@ impl ConfigFiles for RedisFiles {
                 let path = self.config.as_ref().ok_or("there is no configuration file")?;
                 rewrite(path, |old| Ok(with_lines(&decoded(old), self.lines(settings, users))))
             }
-            FileTask::LoadUsers => {
+            FileTask::LoadUsers { has_all_channels } => {
                 let path = self.acl.as_ref().ok_or("there is no ACL file")?;
-                let users = read_users(path, self.password).map(FileOutcome::Users);
+                let users =
+                    read_users(path, self.password, *has_all_channels).map(FileOutcome::Users);
                 users.map_err(|error| format!("{error:#}. The users have not changed"))
             }
             FileTask::Users(users) => {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_kv::execute::Glob;
-use flotilla_server::{PasswordHash, Users};
+use flotilla_server::{PasswordHash, Users, with_all_channels};
 
 use super::shapes;
 use crate::settings::absolute;
@@ -153,11 +153,24 @@ impl Configuration {
 }
 
 /// Reads an ACL file. The user `default` has `password`, unless the file defines that user.
-pub(super) fn read_users(path: &Path, password: Option<PasswordHash>) -> anyhow::Result<Users> {
+pub(super) fn read_users(
+    path: &Path,
+    password: Option<PasswordHash>,
+    has_all_channels: bool,
+) -> anyhow::Result<Users> {
     let text = read_text(path)?;
     let lines = text.split(|byte| *byte == b'\n');
     // Comments become empty lines, so that errors have the right numbers.
     let lines = lines.map(|line| if line.trim_ascii().starts_with(b"#") { &[] } else { line });
+    let lines = lines.map(|line| {
+        match &line.trim_ascii().split(|byte| *byte == b' ').collect::<Vec<_>>()[..] {
+            [b"user", name, rules @ ..] if has_all_channels => {
+                let is_new = true;
+                [&b"user"[..], name, &with_all_channels(rules, is_new).join(&b' ')].join(&b' ')
+            }
+            _ => line.to_vec(),
+        }
+    });
     let mut users = Users::new(password);
     let read = users.read_text(&lines.collect::<Vec<_>>().join(&b'\n'));
     read.map_err(|error| anyhow!("{}, {error}", path.display()))?;

@@ -28,6 +28,7 @@ mod interface;
 mod io_threads;
 mod jobs;
 mod lanes;
+mod load;
 mod logging;
 mod long_work;
 mod memory;

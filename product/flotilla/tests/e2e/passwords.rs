@@ -111,6 +111,7 @@ fn verbs_give_a_password_and_a_user() {
         ("shell", with(&["SET", "a", "1"]), "OK"),
         ("where", with(&["a"]), "a"),
         ("plan", with(&[]), "shard"),
+        ("top", with(&["slow"]), "nodes 1"),
         ("backup", with(&["--to", "copy"]), ""),
         ("shell", with(&["FLUSHALL"]), "OK"),
         ("restore", with(&["--from", "copy"]), ""),

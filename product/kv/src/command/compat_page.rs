@@ -141,7 +141,7 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 | time series | `TS.*` |
 | probabilistic types | `BF.*`, `CF.*`, `CMS.*`, `TDIGEST.*`, `TOPK.*` |
 | parts of JSON | `FORMAT` of `JSON.GET` and `JSON.SET`, `FPHA` of `JSON.SET` |
-| statistics | `HOTKEYS`, `CLUSTER SLOT-STATS`, `COMMANDLOG` |
+| statistics | `CLUSTER SLOT-STATS`, `COMMANDLOG` |
 | migration of slots | `TRIMSLOTS`, and the `CLUSTER` subcommands `MIGRATION`, `SYNCSLOTS`, \
 `MIGRATESLOTS`, `GETSLOTMIGRATIONS`, `CANCELSLOTMIGRATIONS` and `FLUSHSLOT` |
 | other commands | `CLIENT CAPA`, `CLIENT IMPORT-SOURCE`, `CLUSTERSCAN`, `SCRIPT SHOW` |

@@ -48,6 +48,7 @@ pub enum Local {
     Config(ConfigVerb),
     Debug(DebugVerb),
     Flotilla(FlotillaVerb),
+    HotKeys(HotKeysVerb),
     Latency(LatencyVerb),
     Memory(MemoryVerb),
     PubSub(PubSubVerb),
@@ -149,7 +150,17 @@ pub enum FlotillaVerb {
     Relay,
     Sharding,
     Status,
+    Top,
     Upgrade,
+}
+
+/// A subcommand of `HOTKEYS`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HotKeysVerb {
+    Get,
+    Reset,
+    Start,
+    Stop,
 }
 
 /// A subcommand of `LATENCY`.

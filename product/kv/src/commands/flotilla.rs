@@ -334,6 +334,22 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         ..NODE
     },
     Spec {
+        name: "flotilla|top",
+        arity: -2,
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
+        tips: &["nondeterministic_output"],
+        family: Family::Server,
+        summary: "Returns the hottest keys, the busiest clients and the memory by prefix of all \
+                  nodes as JSON. The nodes measure for ten seconds after each call.",
+        syntax: "[COUNT rows]",
+        level: 6,
+        complexity: "O(N) in the number of nodes",
+        difference: "Not in Redis. See [hot keys](hot-keys.md).",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Top)),
+        ..NODE
+    },
+    Spec {
         name: "flotilla|untouched",
         summary: "Ends a watch, and returns null if a watched key was modified.",
         run: Run::Write(watch::untouched),

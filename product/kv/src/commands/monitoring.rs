@@ -1,12 +1,12 @@
-//! The rows of the commands with which tools and operators monitor a node: `DEBUG`, `LATENCY`,
-//! `MONITOR` and `SLOWLOG`, and also `LOLWUT`. This file has no behaviour: the client's node
-//! answers from its own statistics (`node-clients/local`), and asks no other node.
+//! The rows of the commands with which tools and operators monitor a node: `DEBUG`, `HOTKEYS`,
+//! `LATENCY`, `MONITOR` and `SLOWLOG`, and also `LOLWUT`. This file has no behaviour: the client's
+//! node answers (`node-clients/local`).
 //!
 //! `commands/mod.rs` has the default columns, and the rules for rows.
 
 use super::NODE;
 use crate::command::{
-    Category, DebugVerb, Family, Flag, LatencyVerb, Local, Route, SlowLogVerb, Spec,
+    Category, DebugVerb, Family, Flag, HotKeysVerb, LatencyVerb, Local, Route, SlowLogVerb, Spec,
 };
 
 /// The template of a command for administrators.
@@ -24,6 +24,14 @@ const LATENCY: Spec = Spec {
     flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
     since: "2.8.13",
+    ..ADMIN
+};
+
+const HOT_KEYS: Spec = Spec {
+    flag_list: &[Flag::Admin, Flag::NoScript],
+    tips: &["request_policy:special"],
+    since: "8.6.0",
+    level: 6,
     ..ADMIN
 };
 
@@ -48,6 +56,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "Depends on the subcommand",
         subcommands: DEBUG_COMMANDS,
         ..ADMIN
+    },
+    Spec {
+        name: "hotkeys",
+        arity: -2,
+        flag_list: &[],
+        categories: &[Category::Slow],
+        summary: "Finds the keys with the most time and traffic.",
+        syntax: "subcommand [argument ...]",
+        complexity: "Depends on the subcommand",
+        tips: &[],
+        subcommands: HOT_KEYS_COMMANDS,
+        ..HOT_KEYS
     },
     Spec {
         name: "latency",
@@ -126,6 +146,49 @@ const DEBUG_COMMANDS: &[Spec] = &[
     },
 ];
 
+const HOT_KEYS_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "hotkeys|get",
+        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
+        summary: "Returns the hottest keys of the last tracking.",
+        complexity: "O(N) in the number of keys returned",
+        difference: "The times are [estimates](hot-keys.md#read-the-tables). A user sees only the \
+                     keys that the user may access.",
+        route: Route::Local(Local::HotKeys(HotKeysVerb::Get)),
+        ..HOT_KEYS
+    },
+    Spec {
+        name: "hotkeys|help",
+        since: "8.6.1",
+        level: 6,
+        route: Route::Local(Local::Help),
+        ..HELP
+    },
+    Spec {
+        name: "hotkeys|reset",
+        summary: "Drops the results of a stopped tracking.",
+        route: Route::Local(Local::HotKeys(HotKeysVerb::Reset)),
+        ..HOT_KEYS
+    },
+    Spec {
+        name: "hotkeys|start",
+        arity: -2,
+        summary: "Begins to track the hottest keys.",
+        syntax: "METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] \
+                 [SLOTS count slot [slot ...]]",
+        difference: "Covers the clients of all nodes; on the cluster port, only those of this \
+                     node. A node that starts later tracks nothing.",
+        route: Route::Local(Local::HotKeys(HotKeysVerb::Start)),
+        ..HOT_KEYS
+    },
+    Spec {
+        name: "hotkeys|stop",
+        summary: "Stops the tracking, and keeps its results.",
+        route: Route::Local(Local::HotKeys(HotKeysVerb::Stop)),
+        ..HOT_KEYS
+    },
+];
+
 const LATENCY_COMMANDS: &[Spec] = &[
     Spec {
         name: "latency|doctor",
@@ -150,8 +213,8 @@ const LATENCY_COMMANDS: &[Spec] = &[
         syntax: "[command [command ...]]",
         since: "7.0.0",
         complexity: "O(N) in the number of commands",
-        difference: "Latency runs from a command's arrival at this node to its reply, as in \
-                     `SLOWLOG GET`.",
+        difference: "Latency runs from a command's arrival at this node to its reply, and \
+                     so includes all waits.",
         route: Route::Local(Local::Latency(LatencyVerb::Histogram)),
         ..LATENCY
     },
@@ -161,8 +224,8 @@ const LATENCY_COMMANDS: &[Spec] = &[
         summary: "Returns one event's latency spikes, the longest for each second.",
         syntax: "event",
         difference: "The events `command` and `fast-command` measure client latency, as in \
-                     `SLOWLOG GET`. The event `turn` measures one iteration of the node's event \
-                     loop, during which all of the node's clients wait.",
+                     `LATENCY HISTOGRAM`. The event `turn` measures one iteration of the node's \
+                     event loop, during which all of the node's clients wait.",
         route: Route::Local(Local::Latency(LatencyVerb::History)),
         ..LATENCY
     },
@@ -192,11 +255,11 @@ const SLOW_LOG_COMMANDS: &[Spec] = &[
         summary: "Returns the latest commands that took longer than `slowlog-log-slower-than`.",
         syntax: "[count]",
         complexity: "O(N) in the number of entries",
-        difference: "Covers only this node's clients. A command's duration runs from its arrival \
-                     to its reply, as the client experiences it, and so includes disk writes, \
-                     replication and the node's work for other clients. If commands with the same \
-                     name arrive together and are answered together, only one is logged. A \
-                     transaction is one entry. Blocking commands such as `BLPOP` are not logged.",
+        difference: "Covers only this node's clients; `flotilla top` shows all nodes. A quick \
+                     command's duration is its share of one turn of the event loop. If commands \
+                     with the same name arrive together and are answered together, only one is \
+                     logged. A transaction is one entry. Blocking commands such as `BLPOP` are \
+                     not logged.",
         route: Route::Local(Local::SlowLog(SlowLogVerb::Get)),
         ..SLOW_LOG
     },

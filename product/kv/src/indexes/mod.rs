@@ -247,6 +247,12 @@ impl Machine {
         indexes.all.iter().filter_map(progress).collect()
     }
 
+    /// The memory of one index, bytes.
+    pub fn bytes_of_index(&self, id: IndexId) -> u64 {
+        let index = self.indexes.as_ref().and_then(|indexes| indexes.all.get(&id));
+        index.map_or(0, LocalIndex::bytes) as u64
+    }
+
     /// The memory of the indexes, bytes.
     pub fn index_bytes(&self) -> u64 {
         let Some(indexes) = &self.indexes else { return 0 };

@@ -42,8 +42,8 @@ pub(super) struct DueKey {
 pub(super) enum Expired {
     /// The key itself, by its own expiry.
     Key,
-    /// All fields of a hash, which is then gone too.
-    AllFields,
+    /// All fields of a hash, which is then gone too; their number.
+    AllFields(usize),
     /// Fields of a hash that has others left.
     SomeFields,
 }
@@ -56,14 +56,17 @@ impl Expired {
         }
         let fields = Hash::of(hasher, item.content(), now_ms);
         let has_live_fields = fields.is_some_and(|fields| fields.len() > 0);
-        if has_live_fields { Self::SomeFields } else { Self::AllFields }
+        if has_live_fields {
+            return Self::SomeFields;
+        }
+        Self::AllFields(Hash::of(hasher, item.content(), 0).map_or(0, Hash::len))
     }
 
     /// The keyspace events of the removal, as in Redis.
     fn events(self) -> &'static [&'static str] {
         match self {
             Self::Key => &["expired"],
-            Self::AllFields => &["hexpired", "del"],
+            Self::AllFields(_) => &["hexpired", "del"],
             Self::SomeFields => &["hexpired"],
         }
     }
@@ -112,6 +115,9 @@ impl Keyspace {
     /// Removes the expired fields of a hash, or else reports the removal of its whole key.
     pub(super) fn finish_purge(&mut self, at: TableId, key: &[u8], expired: Expired, now_ms: u64) {
         self.expired += u64::from(expired == Expired::Key);
+        if let Expired::AllFields(count) = expired {
+            self.expired_fields += count as u64;
+        }
         if expired == Expired::SomeFields {
             self.purge_fields(at, key, now_ms);
         } else {
@@ -134,7 +140,12 @@ impl Keyspace {
         let context = [now_ms, 0, 0, 0];
         self.with_feeds(|_, feeds| feeds.replay((at, key), context, b""));
         // The only error is a value of another type, which has no fields to purge.
-        _ = self.edit(at, key, now_ms, |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE));
+        let purge = |hash: &mut HashEdit| {
+            let count = hash.expired_len(now_ms).min(FIELDS_PER_PURGE);
+            hash.purge(now_ms, FIELDS_PER_PURGE);
+            count as u64
+        };
+        self.expired_fields += self.edit(at, key, now_ms, purge).unwrap_or(0);
     }
 
     /// Removes a key at once if it has expired. `WATCH` calls this first: otherwise the later purge

@@ -39,9 +39,9 @@ pub(crate) struct Victim {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate<'a> {
     /// The client's number of the database.
-    database: u8,
+    pub(super) database: u8,
     pub(crate) key: LockedKey,
-    item: ItemView<'a>,
+    pub(super) item: ItemView<'a>,
 }
 
 impl Candidate<'_> {

@@ -153,6 +153,8 @@ gates! {
     StringPieces = 6,
     /// An entry purges more expired keys, in step with the keys that it gives an expiry.
     FastPurges = 6,
+    /// `XINFO STREAM` has the fields of `XADD IDMP` and `XNACK` also if the stream uses neither.
+    AllStreamFields = 6,
 }
 
 impl Gate {

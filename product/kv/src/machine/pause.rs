@@ -16,11 +16,14 @@
 
 use std::ops::Range;
 
+use super::Machine;
 use super::answers::AnswerSink;
 use super::batch::Execution;
 use super::groups::{Group, LockRequest};
 use super::growth::GrowthLimit;
+use super::trial::is_verdict;
 use super::two_phase::Decided;
+use crate::entry::{Chunk, EntryView, Origin};
 use crate::state::Counters;
 
 /// A paused entry.
@@ -68,6 +71,25 @@ pub(super) enum Step {
     Execute(usize),
     /// The rest of the transaction that the group commits.
     Commit(Decided),
+}
+
+impl Machine {
+    /// The origin and the seq of the request in which this entry has paused, or of the script that
+    /// the entry repeats. `None` if other work has paused the entry.
+    pub fn paused_request(&self, entry: &[u8]) -> Option<(Origin, u64)> {
+        let Some(pause) = &self.pause else {
+            return is_verdict(entry).then(|| self.long_script())?.map(|script| script.request);
+        };
+        let (chunk, at) = match &pause.place {
+            Place::BeforeBatch => return None,
+            Place::InBatch(place) => {
+                let view = EntryView::parse_header(entry).ok()?;
+                (view.chunks().nth(pause.progress.batches)?, place.group.start)
+            }
+            Place::InQueue(group, _) => (Chunk::validated(group), 0),
+        };
+        Some((chunk.head().origin, chunk.commands().nth(at)?.seq))
+    }
 }
 
 impl Execution<'_> {

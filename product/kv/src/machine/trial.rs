@@ -56,6 +56,8 @@ pub struct LongScript {
     pub index: u64,
     /// The node of the script's client.
     pub node: u32,
+    /// The origin and the seq of the group's first request.
+    pub request: (Origin, u64),
     /// The SHA-1 of the group's first script.
     pub sha1: [u8; 20],
     /// The name of that script, if it is a function.
@@ -146,6 +148,7 @@ impl Machine {
                 place,
                 index: LockQueue::index_of(place),
                 node: chunk.head().origin.node,
+                request: (chunk.head().origin, group[0].seq),
                 sha1: call.sha1,
                 function: call.function.map(str::to_owned),
                 is_suspended: is_suspended(args),

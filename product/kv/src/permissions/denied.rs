@@ -1,8 +1,8 @@
 //! The reasons for which a request is denied, in Redis's words.
 //!
 //! `permissions.rs` finds the reason, and the caller chooses the text for its context: a client's
-//! command, `EXEC`, a script or `ACL DRYRUN`. Clients compare these texts, and a script's error is
-//! a replicated reply, so the texts must not change.
+//! command, `EXEC`, a script or `ACL DRYRUN`. The texts are those of Redis 8.8. A script's error
+//! is a replicated reply, so its text must not change.
 
 use crate::args::Args;
 use crate::command::Spec;
@@ -30,13 +30,20 @@ pub enum Denied {
 }
 
 impl Denied {
-    /// The error that the client gets.
-    pub fn error(self, spec: &Spec) -> String {
-        let denied = "NOPERM this user has no permissions to";
+    /// The error that a client of this user gets.
+    pub fn error(self, spec: &Spec, user: &[u8]) -> String {
+        format!("NOPERM {}", self.reason(spec, user))
+    }
+
+    /// The reason, which names no key and no channel.
+    fn reason(self, spec: &Spec, user: &[u8]) -> String {
         match self {
-            Self::Command => format!("{denied} run the '{}' command", spec.name),
-            Self::Key(_) => format!("{denied} access one of the keys used as arguments"),
-            Self::Channel(_) => format!("{denied} access one of the channels used as arguments"),
+            Self::Command => {
+                let user = String::from_utf8_lossy(user);
+                format!("User {user} has no permissions to run the '{}' command", spec.name)
+            }
+            Self::Key(_) => "No permissions to access a key".to_owned(),
+            Self::Channel(_) => "No permissions to access a channel".to_owned(),
         }
     }
 
@@ -53,8 +60,12 @@ impl Denied {
         )
     }
 
-    /// The error of a command that a script calls.
-    pub fn error_of_script(self) -> String {
+    /// The error of a command that a script calls. A call below feature level 6 names no user, and
+    /// gets the text of Redis 7.0.
+    pub(crate) fn error_of_script(self, spec: &Spec, user: Option<&[u8]>) -> String {
+        if let Some(user) = user {
+            return format!("ACL failure in script: {}", self.reason(spec, user));
+        }
         let reason = match self {
             Self::Command => "can't run this command or subcommand",
             Self::Key(_) => {
@@ -66,14 +77,14 @@ impl Denied {
     }
 
     /// The reply of `ACL DRYRUN`.
-    pub fn dry_run(self, spec: &Spec, args: Args<'_>) -> Vec<u8> {
-        let denied = b"This user has no permissions to ";
+    pub fn dry_run(self, spec: &Spec, args: Args<'_>, user: &[u8]) -> Vec<u8> {
         let (verb, kind): (&[u8], &[u8]) = match self {
             Self::Command => (b"run the '", b"' command"),
             Self::Key(_) => (b"access the '", b"' key"),
             Self::Channel(_) => (b"access the '", b"' channel"),
         };
-        [denied, verb, until_nul(self.object(spec, args)), kind].concat()
+        let object = until_nul(self.object(spec, args));
+        [b"User ", user, b" has no permissions to ", verb, object, kind].concat()
     }
 
     /// The object that `ACL LOG` names: the command, the key or the channel.

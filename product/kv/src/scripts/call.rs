@@ -106,7 +106,7 @@ impl<'a> ScriptCall<'a> {
     }
 
     /// The declared keys of an encoded call.
-    pub(crate) fn keys_of(args: Args<'a>) -> Option<impl Iterator<Item = &'a [u8]>> {
+    pub fn keys_of(args: Args<'a>) -> Option<impl Iterator<Item = &'a [u8]>> {
         Self::head_of(args).map(|(_, count, words)| words.take(count))
     }
 

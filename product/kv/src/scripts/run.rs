@@ -586,10 +586,11 @@ impl<'a, 'b> Runner<'a, 'b> {
         let of_shard = lacks_memory.then_some(OUT_OF_MEMORY);
         // As in Redis, a script that has written goes on, since stopping would leave half of it.
         let growth_error = self.setting.growth_error.or(of_shard).filter(|_| !self.has_written);
-        // A lack of memory or disk refuses only commands that add data. `READONLY` refuses all
-        // writes.
+        // A lack of memory or disk refuses only commands that add data. The two other codes refuse
+        // all writes.
         let refuses = |text: &&str| {
-            spec.has(Flag::DenyOom) || (spec.is_write() && text.starts_with("READONLY "))
+            let is_of_writes = text.starts_with("READONLY ") || text.starts_with("NOREPLICAS ");
+            spec.has(Flag::DenyOom) || (spec.is_write() && is_of_writes)
         };
         if let Some(text) = growth_error.filter(refuses) {
             return Some(text.to_owned());
@@ -624,7 +625,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         if !is_question {
             self.run.notes.deny(denied, denied.object(spec, args));
         }
-        Some(format!("ERR {}", denied.error_of_script()))
+        Some(format!("ERR {}", denied.error_of_script(spec, self.setting.user)))
     }
 
     /// The level at which commands find their keys. A cross-shard script may have a lower one.

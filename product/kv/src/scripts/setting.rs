@@ -17,8 +17,9 @@
 //! | tag | second word | third word |
 //! |---|---|---|
 //! | `U` | the SHA-1 of the permissions | the permissions; empty if the shard has cached them |
+//! | `N` | empty | from level 6 on: the name of a user with permissions, for the errors |
 //! | `L` | empty | a lower limit for a long script, or for its run before a trial, 8 bytes |
-//! | `G` | empty | the error for commands that add data; with the code `READONLY`, for all writes |
+//! | `G` | empty | the error for commands that add data; with `READONLY` or `NOREPLICAS`, for all writes |
 //! | `Q` | empty | from level 6 on: the databases at their quotas, a bit each in 2 bytes |
 //! | `C`, `S`, `P` | a channel, shard channel or pattern | its subscribers, 8 bytes |
 //! | `A` | a node-local command | the node's reply |
@@ -67,6 +68,8 @@ pub struct ScriptSetting<'a> {
     pub instructions_max: Option<u64>,
     /// The encoded permissions of the user; `None` if the user may do everything.
     pub permissions: Option<Named<'a>>,
+    /// The name of that user.
+    pub user: Option<&'a [u8]>,
     /// The error for a command that can add data, unless the script has written already.
     pub growth_error: Option<&'a str>,
     /// The databases to which no command may add data, with the same exception.
@@ -158,6 +161,7 @@ impl<'a> ScriptSetting<'a> {
                 let text = Some(value).filter(|text| !text.is_empty());
                 self.permissions = Some(Named { sha1, text });
             }
+            b"N" => self.user = Some(value),
             b"L" => self.instructions_max = value.try_into().ok().map(u64::from_le_bytes),
             b"G" => self.growth_error = str::from_utf8(value).ok(),
             b"Q" => {
@@ -199,6 +203,9 @@ impl<'a> ScriptSetting<'a> {
         };
         if let Some(Named { sha1, text }) = &self.permissions {
             put([b"U", sha1, text.unwrap_or_default()]);
+        }
+        if let Some(user) = self.user {
+            put([b"N", b"", user]);
         }
         if let Some(instructions) = self.instructions_max {
             put([b"L", b"", &instructions.to_le_bytes()]);
@@ -269,6 +276,7 @@ mod tests {
             report: CallReport::Commands,
             instructions_max: Some(9),
             permissions: Some(Named::new(b"rules")),
+            user: Some(b"ann"),
             growth_error: Some("OOM"),
             full_databases: [1, 15].into_iter().collect(),
             subscriptions: Some(KINDS.map(subscription).into()),

@@ -54,6 +54,14 @@ impl ImportWatch {
         self.marker = marker;
     }
 
+    /// The import's state, as a sentence. The marker's trouble is a finding, and so is left out.
+    pub fn progress(&self) -> String {
+        if self.marker.sources.is_empty() {
+            return format!("{SUBJECT} copies the keys of its source");
+        }
+        format!("{SUBJECT} is up to {} ms behind its source", self.marker.lag_ms)
+    }
+
     /// The evidence for a finding, if the cluster's data may be stale.
     pub fn trouble(&self, now: Time) -> Option<String> {
         let marker = &self.marker;

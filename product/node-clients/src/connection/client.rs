@@ -24,6 +24,7 @@ use flotilla_resp::{Limits, RequestDecoder};
 use flotilla_shard::NodeId;
 
 use super::control_progress::ControlProgress;
+use super::description::Counters;
 use super::queueing::Transaction;
 use super::replies::{Encoding, Replies};
 use super::replying::EXPECTED_INITIAL_BYTES;
@@ -31,6 +32,7 @@ use super::session::{PendingSession, Protocol, Session};
 use super::tracking_mode::Tracker;
 use super::watch::Watch;
 use crate::stats::errors::Errors;
+use crate::stats::profile::Sender;
 
 /// Each node has this many public ids. A driver numbers its connections below this, and the ids of
 /// 900 nodes stay exact in a double.
@@ -54,6 +56,7 @@ pub struct Client {
     pub(super) last_input_at: Time,
     /// All bytes that have arrived on the connection.
     pub(super) received_bytes: u64,
+    pub(crate) counters: Counters,
     pub(super) session: Session,
     /// The decoder's limits once the client is authenticated.
     pub(super) limits: Limits,
@@ -123,6 +126,7 @@ impl Client {
             map_read_at: now.time,
             last_input_at: now.time,
             received_bytes: 0,
+            counters: Counters::default(),
             session: Session::new(users),
             limits,
             decoder: RequestDecoder::new(limits),
@@ -201,6 +205,12 @@ impl Client {
     /// The client's address, `ip:port`.
     pub(crate) fn remote(&self) -> &str {
         &self.connected.remote
+    }
+
+    /// The client as the statistics name it.
+    pub(crate) fn sender(&self) -> Sender<'_> {
+        let user = self.user().name();
+        Sender { id: self.public_id(), address: self.remote(), name: self.name(), user }
     }
 
     /// The number of the port that the client has connected to; 0 if its address has none.

@@ -150,7 +150,7 @@ impl Identity {
         };
         let (place, error) = match occasion {
             Occasion::StalePermissions => return Err(UNKNOWN_PERMISSIONS.to_owned()),
-            Occasion::Request(place) => (place, denied.error(spec)),
+            Occasion::Request(place) => (place, denied.error(spec, self.user.name())),
             Occasion::Exec => (DenialContext::Multi, denied.error_of_exec()),
         };
         let object = denied.object(spec, args).to_vec();

@@ -127,9 +127,6 @@ impl Connections {
             idle_since.extract_if(.., is_over).map(|(conn, _)| conn).collect();
         self.idle.sweep_at = Some(now + SWEEP_MICROS);
         self.idle.idle_since = idle_since;
-        for conn in &timed_out {
-            io.links.new_connections.remove(conn);
-        }
         timed_out
     }
 }

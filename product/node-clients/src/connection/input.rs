@@ -53,6 +53,7 @@ impl Client {
     pub fn feed(&mut self, bytes: &[u8], now: Now) {
         self.last_input_at = now.time;
         self.received_bytes += bytes.len() as u64;
+        self.counters.reads += 1;
         if self.closing {
             return;
         }

@@ -26,6 +26,9 @@ pub(super) struct Monitors {
     conns: BTreeSet<ConnId>,
     /// Whether another node has monitors.
     is_watched: bool,
+    /// Whether the monitors or the profile may want each command. The first command that finds
+    /// neither clears this, so the fast path has one check for both.
+    pub(super) is_observed: bool,
     /// This turn's lines, as simple strings of RESP.
     lines: String,
 }
@@ -121,6 +124,7 @@ impl Connections {
     pub(crate) fn set_monitor(&mut self, conn: ConnId, is_monitor: bool) {
         if is_monitor {
             self.monitors.conns.insert(conn);
+            self.observe_commands();
         } else {
             self.monitors.remove(conn);
         }
@@ -132,6 +136,12 @@ impl Connections {
     /// Sets whether the monitors of other nodes need this node's lines.
     pub(crate) fn set_watched(&mut self, is_watched: bool) {
         self.monitors.is_watched = is_watched;
+        self.monitors.is_observed |= is_watched;
+    }
+
+    /// Shows each command to the monitors and to the profile, until both are off.
+    pub(crate) fn observe_commands(&mut self) {
+        self.monitors.is_observed = true;
     }
 
     /// This turn's lines so far.

@@ -100,6 +100,7 @@ impl Connections {
                     closing = Some(OVER_HARD_LIMIT);
                 } else {
                     stats.activity.add_output(bytes.len());
+                    caller.client.counters.sent_bytes += bytes.len() as u64;
                     io.outputs.push(Output::Send { conn, bytes });
                 }
             } else {

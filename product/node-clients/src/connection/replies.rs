@@ -221,6 +221,11 @@ impl Replies {
         self.commands.get_mut(at).map(|(_, command)| command)
     }
 
+    /// The stored commands with their reply slots, the oldest first.
+    pub(super) fn commands(&self) -> impl Iterator<Item = &(u64, StartedCommand)> {
+        self.commands.iter()
+    }
+
     /// Takes a waiting reply slot and all later ones off the queue, so that the reply slot's
     /// command can start again as the newest one. The caller must pass the result to
     /// [`Self::rejoin`] before any other reply of this client arrives: a reply for a slot in the
@@ -253,10 +258,15 @@ impl Replies {
 
     /// Whether a reply slot waits for its reply.
     pub(super) fn is_waiting(&self, place: u64) -> bool {
-        matches!(
-            self.places.get(place.wrapping_sub(self.first) as usize),
-            Some(ReplyState::Waiting(..))
-        )
+        self.waiting_command(place).is_some()
+    }
+
+    /// The command of a reply slot that waits for its reply.
+    pub(super) fn waiting_command(&self, place: u64) -> Option<TimedCommand> {
+        match self.places.get(place.wrapping_sub(self.first) as usize)? {
+            ReplyState::Waiting(_, command) => Some(*command),
+            ReplyState::Held(_) | ReplyState::Converting => None,
+        }
     }
 
     /// The number of reply slots that wait for their replies.

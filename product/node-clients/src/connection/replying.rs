@@ -229,6 +229,11 @@ impl Client {
         TimedCommand { spec: self.last, since: self.last_input_at }
     }
 
+    /// The command of a reply slot that waits for its reply.
+    pub(crate) fn waiting_command(&self, place: u64) -> Option<TimedCommand> {
+        self.replies.waiting_command(place)
+    }
+
     /// The number of replies that are outstanding or queued behind an outstanding one.
     pub fn pending(&self) -> usize {
         self.replies.pending()

@@ -310,12 +310,24 @@ impl Connection<'_> {
         let next = client.next(options, level);
         if let Next::Command(spec) = next {
             stats.commands.count(spec);
-            // Monitors see `EXEC` later, together with the transaction's commands.
-            if self.monitors.has_any() && !(spec.route == Route::Exec && client.may_execute()) {
-                self.monitors.record(client, spec, client.args(), now);
+            client.counters.commands += 1;
+            if self.monitors.is_observed {
+                self.observe(spec, stats, now);
             }
         }
         next
+    }
+
+    /// Shows the current command to the monitors and to the profile.
+    #[cold]
+    fn observe(&mut self, spec: &Spec, stats: &mut Stats, now: Now) {
+        let client = &self.caller.client;
+        self.monitors.is_observed = self.monitors.has_any() || stats.profile.is_on();
+        stats.profile.on_start(client.sender(), spec, client.args());
+        // Monitors see `EXEC` later, together with the transaction's commands.
+        if self.monitors.has_any() && !(spec.route == Route::Exec && client.may_execute()) {
+            self.monitors.record(client, spec, client.args(), now);
+        }
     }
 
     /// Makes the client wait before its next command.

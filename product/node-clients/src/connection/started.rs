@@ -104,6 +104,11 @@ impl Client {
         self.replies.command_mut(place).map(|command| &*command)
     }
 
+    /// The stored commands with their reply slots, the oldest first.
+    pub(crate) fn stored_commands(&self) -> impl Iterator<Item = &(u64, StartedCommand)> {
+        self.replies.commands()
+    }
+
     /// Takes the stored command of a reply slot.
     pub(crate) fn take_command(&mut self, place: u64) -> Option<StartedCommand> {
         self.replies.take_command(place)

@@ -11,7 +11,7 @@ use flotilla_kv::execute::{read_reply_error, reply_too_long};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
-use flotilla_node_io::transport::codec::{ControlAnswer, FoundClients};
+use flotilla_node_io::transport::codec::{ControlAnswer, FoundClients, NodeReport};
 use flotilla_node_requests::ShardReply;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
@@ -22,6 +22,8 @@ use crate::connection::{Connections, ControlOutcome};
 pub(super) const OPEN_MAX: usize = 8;
 /// The most bytes of a listing in one node's answer: enough for 100,000 usual clients.
 pub(crate) const LISTING_BYTES_MAX: usize = 48 << 20;
+/// A report of load counts as this many bytes, about those of a busy node.
+const REPORT_BYTES: usize = 32 << 10;
 
 const UNCONFIRMED: &[u8] = b"-UNCERTAIN not all nodes have confirmed the command in time: it may \
     be in force on some; repeat it once each shard has a leader\r\n";
@@ -32,12 +34,15 @@ pub(crate) struct OpenRequests {
     by_number: BTreeMap<u64, OpenRequest>,
     /// The clients that wait for a place among these.
     queued: BTreeSet<ConnId>,
+    /// The reports for the driver's last request, until the driver takes them.
+    pub(crate) for_driver: Option<Vec<NodeReport>>,
 }
 
 /// One open command.
 #[derive(Debug)]
 pub(crate) struct OpenRequest {
-    pub(crate) conn: ConnId,
+    /// The command's client; `None` for the driver.
+    pub(crate) conn: Option<ConnId>,
     pub(crate) command: ArgsBuf,
     pub(crate) is_monitor: bool,
     /// The version of the metadata that must be acknowledged; `None` until this node has applied
@@ -58,6 +63,11 @@ impl OpenRequests {
             self.queued.insert(conn);
         }
         has_room
+    }
+
+    /// Whether the driver may begin a request. The driver has one at a time.
+    pub(crate) fn admits_driver(&self) -> bool {
+        self.by_number.len() < OPEN_MAX && self.by_number.values().all(|it| it.conn.is_some())
     }
 
     /// Adds an admitted command.
@@ -104,6 +114,7 @@ impl OpenRequests {
             ControlAnswer::Done(found) => {
                 sum.count = sum.count.saturating_add(found.count);
                 sum.lines.extend(found.lines);
+                sum.reports.extend(found.reports);
                 if listing_bytes(sum) > facts.reply_max() {
                     request.outcome = Err(read_reply_error(facts.reply_max()));
                 }
@@ -143,7 +154,10 @@ impl OpenRequests {
             if request.outcome.is_ok() && !is_confirmed(&request) {
                 request.outcome = Err(UNCONFIRMED.to_vec());
             }
-            deliver(facts, connections, number, request);
+            match request.conn {
+                Some(conn) => deliver(facts, connections, (conn, number), request),
+                None => self.for_driver = request.outcome.ok().map(|found| found.reports),
+            }
             for conn in std::mem::take(&mut self.queued) {
                 connections.wake(conn);
             }
@@ -153,12 +167,18 @@ impl OpenRequests {
 
 /// The bytes of a listing.
 pub(crate) fn listing_bytes(found: &FoundClients) -> usize {
-    found.lines.iter().map(|(_, line)| line.len()).sum()
+    let lines: usize = found.lines.iter().map(|(_, line)| line.len()).sum();
+    lines + found.reports.len() * REPORT_BYTES
 }
 
 /// Stores an outcome with its client, unless the client or its command is gone.
-fn deliver(facts: &Facts, connections: &mut Connections, number: u64, mut request: OpenRequest) {
-    let Some(caller) = connections.get_mut(request.conn) else { return };
+fn deliver(
+    facts: &Facts,
+    connections: &mut Connections,
+    (conn, number): (ConnId, u64),
+    mut request: OpenRequest,
+) {
+    let Some(caller) = connections.get_mut(conn) else { return };
     if caller.client.control_progress().is_none_or(|it| it.awaited != Some(number)) {
         return;
     }
@@ -170,5 +190,5 @@ fn deliver(facts: &Facts, connections: &mut Connections, number: u64, mut reques
     }
     progress.awaited = None;
     progress.outcomes.push((request.command, request.outcome));
-    connections.wake(request.conn);
+    connections.wake(conn);
 }

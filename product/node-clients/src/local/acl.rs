@@ -10,6 +10,7 @@
 
 use flotilla_access::{
     AccessLog, DEFAULT, DenialContext, Reason, SelectorDescription, User, is_name, line,
+    with_all_channels,
 };
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{AclVerb, Category, Rejected, all, resolve};
@@ -54,7 +55,7 @@ pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut V
         (AclVerb::Cat, [name]) => list_category(name, out),
         (AclVerb::GenPass, [] | [_]) => generate_password(words.first().copied(), view, out),
         (AclVerb::DryRun, [name, request @ ..]) => reply_dry_run(name, request, view, out),
-        (AclVerb::SetUser, [name, rules @ ..]) => return set_user(name, rules, out),
+        (AclVerb::SetUser, [name, rules @ ..]) => return set_user(name, rules, view, out),
         (AclVerb::DelUser, names) => return delete_users(names, out),
         (AclVerb::Log, [word]) if word.eq_ignore_ascii_case(b"reset") => {
             return done(NodeAction::ResetAclLog, out);
@@ -62,7 +63,9 @@ pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut V
         (AclVerb::Log, [] | [_]) => reply_log(words.first().copied(), view, out),
         (AclVerb::Load | AclVerb::Save, []) if !has_file(view) => encode::error(out, NO_FILE),
         (AclVerb::Load, []) => {
-            return Change { file: Some(Box::new(FileTask::LoadUsers)), ..Change::default() };
+            let task =
+                FileTask::LoadUsers { has_all_channels: view.settings().grants_all_channels() };
+            return Change { file: Some(Box::new(task)), ..Change::default() };
         }
         (AclVerb::Save, []) => {
             let lines = users.iter().flat_map(|user| [line(user), b"\n".to_vec()]);
@@ -162,17 +165,21 @@ fn reply_dry_run(name: &[u8], request: &[&[u8]], view: &dyn View, out: &mut Vec<
         }
         Ok(spec) => match user.check(spec, args) {
             Ok(()) => ok(out),
-            Err(denied) => encode::bulk(out, denied.dry_run(spec, args)),
+            Err(denied) => encode::bulk(out, denied.dry_run(spec, args, user.name())),
         },
     }
 }
 
-fn set_user(name: &[u8], rules: &[&[u8]], out: &mut Vec<u8>) -> Change {
+fn set_user(name: &[u8], rules: &[&[u8]], view: &dyn View, out: &mut Vec<u8>) -> Change {
     if !is_name(name) {
         encode::error(out, b"ERR Usernames can't contain spaces or null characters");
         return Change::default();
     }
-    let rules = rules.iter().map(|rule| rule.to_vec()).collect();
+    let rules = if view.settings().grants_all_channels() {
+        with_all_channels(rules, view.users().find(name).is_none())
+    } else {
+        rules.iter().map(|rule| rule.to_vec()).collect()
+    };
     let users = Some(UserChange::Set { name: name.to_vec(), rules });
     Change { users, ..Change::default() }
 }

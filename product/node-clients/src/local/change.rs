@@ -13,7 +13,7 @@ use flotilla_kv::command::ScriptVerb;
 use flotilla_node_base::event::{ConnId, FileTask};
 use flotilla_raft::Time;
 
-use super::{Reconfigured, SaveReply, Shutdown};
+use super::{HotKeysCommand, Reconfigured, SaveReply, Shutdown};
 use crate::connection::{ClientChange, Paused, Session, TrackingMode};
 use crate::users::UserChange;
 
@@ -111,6 +111,8 @@ pub(crate) enum NodeAction {
     ResetStats,
     /// `MONITOR`.
     Monitor,
+    /// `HOTKEYS START`, `STOP` or `RESET`.
+    HotKeys(HotKeysCommand),
     /// `ACL LOG RESET`.
     ResetAclLog,
     /// `CLIENT TRACKING`: the new mode, or `None` for `OFF`.

@@ -181,6 +181,9 @@ fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&str, String)> {
     let needs_none = view.users().default_user().needs_no_password();
     table.insert(PASSWORD, if needs_none { "" } else { "(redacted)" }.to_owned());
     table.insert(POLICY, status.cache.policy().to_owned());
+    if let clients_max @ 1.. = view.process().clients_max {
+        table.insert("maxclients", clients_max.to_string());
+    }
     table.insert(MAX_MEMORY, status.max_memory.to_string());
     table.into_iter().collect()
 }

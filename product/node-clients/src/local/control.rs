@@ -1,22 +1,28 @@
 //! The *control commands*, which concern other clients: `CLIENT KILL`, `PAUSE`, `UNPAUSE`,
-//! `UNBLOCK` and `LIST`, and `MONITOR`.
+//! `UNBLOCK` and `LIST`, and `MONITOR`; and the reports of load: `FLOTILLA TOP`, `HOTKEYS` and
+//! `INFO keysizes`.
 //!
 //! Each has two steps: its effect on the other clients of a node, and the reply. For a command of
 //! the plain port, all nodes have taken the first step beforehand (`client_control.rs`). Otherwise
-//! this node takes it here, as in Redis Cluster. The options and the errors are those of Redis 7.
+//! this node takes it here, as in Redis Cluster. The options and the errors are those of Redis.
 
 use flotilla_access::Users;
 use flotilla_kv::Args;
-use flotilla_kv::command::{ClientVerb, Local, Route, Spec};
+use flotilla_kv::command::{ClientVerb, FlotillaVerb, HotKeysVerb, Local, Route, Spec};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_io::transport::codec::FoundClients;
 use flotilla_resp::encode;
 
+use super::hot_keys::{HotKeysCommand, IN_PROGRESS, OwnSlots, own_slots, up_to};
 use super::listing::{self, Kind, Selection, kind_named};
-use super::{Change, NodeAction, View, error_about, integer, ok};
+use super::{Change, NodeAction, View, error_about, info, integer, key_sizes, ok};
 use crate::connection::{Client, ClientChange, Paused};
+use crate::stats::tally::ROWS_MAX;
+use crate::status::top::{Top, Viewer};
 
 const SYNTAX: &[u8] = b"ERR syntax error";
+/// The rows of each list in `FLOTILLA TOP` without `COUNT`.
+const TOP_COUNT_DEFAULT: usize = 10;
 
 /// A control command with its options.
 #[derive(Debug)]
@@ -27,14 +33,23 @@ pub(crate) enum ControlCommand<'a> {
     Pause { micros: u64, paused: Paused },
     Unpause,
     Monitor,
+    Top { count: usize },
+    HotKeys(HotKeysCommand),
+    KeySizes,
 }
 
-/// Whether a command is a control command.
+/// Whether a command is a control command, or may be one by its arguments.
 pub(crate) fn is_control(spec: &Spec) -> bool {
     use ClientVerb::{Kill, List, Pause, Unblock, Unpause};
     matches!(
         spec.route,
-        Route::Local(Local::Monitor | Local::Client(Kill | List | Pause | Unblock | Unpause))
+        Route::Local(
+            Local::Monitor
+                | Local::Client(Kill | List | Pause | Unblock | Unpause)
+                | Local::Flotilla(FlotillaVerb::Top)
+                | Local::HotKeys(_)
+                | Local::Info
+        )
     )
 }
 
@@ -43,10 +58,15 @@ pub(super) fn reply(client: &Client, spec: &Spec, view: &dyn View, out: &mut Vec
     let outcome = client.control_outcome(client.args());
     // The user of a finished `CLIENT KILL` may have been deleted since.
     let users = outcome.is_none().then(|| view.users());
-    let command = match ControlCommand::parse(spec, client.args(), users) {
+    let has_slots = matches!(spec.route, Route::Local(Local::HotKeys(_)));
+    let slots = has_slots.then(|| own_slots(client, view)).flatten();
+    let command = match ControlCommand::parse_with(spec, client.args(), users, slots.as_deref()) {
         Ok(command) => command,
         Err(error) => {
-            encode::error(out, error);
+            // Redis reports a running tracking before any faulty option.
+            let is_second_start = spec.route == Route::Local(Local::HotKeys(HotKeysVerb::Start))
+                && view.stats().profile.hot_keys.as_ref().is_some_and(|it| it.is_active());
+            encode::error(out, if is_second_start { IN_PROGRESS.into() } else { error });
             return Change::default();
         }
     };
@@ -74,6 +94,15 @@ impl<'a> ControlCommand<'a> {
         args: Args<'a>,
         users: Option<&Users>,
     ) -> Result<Self, Vec<u8>> {
+        Self::parse_with(spec, args, users, None)
+    }
+
+    fn parse_with(
+        spec: &Spec,
+        args: Args<'a>,
+        users: Option<&Users>,
+        own_slots: OwnSlots<'_>,
+    ) -> Result<Self, Vec<u8>> {
         let words: Vec<&[u8]> = args.iter().skip(2).collect();
         match spec.route {
             Route::Local(Local::Client(ClientVerb::Kill)) => {
@@ -86,8 +115,18 @@ impl<'a> ControlCommand<'a> {
             Route::Local(Local::Client(ClientVerb::Pause)) => Ok(parse_pause(&words)?),
             Route::Local(Local::Client(ClientVerb::Unpause)) => Ok(Self::Unpause),
             Route::Local(Local::Monitor) => Ok(Self::Monitor),
+            Route::Local(Local::Flotilla(FlotillaVerb::Top)) => Ok(parse_top(&words)?),
+            Route::Local(Local::HotKeys(verb)) => {
+                Ok(Self::HotKeys(HotKeysCommand::parse(verb, &words, own_slots)?))
+            }
+            Route::Local(Local::Info) if key_sizes::is_named(args) => Ok(Self::KeySizes),
             _ => Err(SYNTAX.to_vec()),
         }
+    }
+
+    /// Whether the command changes what clients may do, so that the meta shard must store it.
+    pub(crate) fn is_stored(&self) -> bool {
+        !matches!(self, Self::List(_) | Self::Top { .. } | Self::HotKeys(_) | Self::KeySizes)
     }
 
     /// The clients of this node that the command finds, and the action on them. Leaves out the
@@ -119,7 +158,9 @@ impl<'a> ControlCommand<'a> {
                 Some(NodeAction::Pause { until: view.now().time + micros, paused })
             }
             Self::Unpause => Some(NodeAction::EndPause),
-            Self::Monitor => None,
+            Self::HotKeys(ref command) => return command.effect(view),
+            // `client_control.rs` makes these reports.
+            Self::Monitor | Self::Top { .. } | Self::KeySizes => None,
         };
         (found, action)
     }
@@ -145,6 +186,16 @@ impl<'a> ControlCommand<'a> {
             Self::List(selection) => listing::list(client, selection, &others.lines, view, out),
             Self::Unblock { .. } => encode::integer(out, others.count as i64),
             Self::Pause { .. } | Self::Unpause | Self::Monitor => ok(out),
+            &Self::Top { count } => {
+                let viewer = Viewer { users: view.users(), user: client.user(), count };
+                let top = Top::of(&others.reports, &view.status(), viewer);
+                encode::bulk(out, serde_json::to_vec(&top).unwrap_or_default());
+            }
+            Self::HotKeys(command) => command.write_reply(client, others, view, out),
+            Self::KeySizes => match key_sizes::fields(client, &others.reports, view) {
+                Ok(key_sizes) => info::reply(client, &key_sizes, view, out),
+                Err(error) => encode::error(out, error),
+            },
         }
         false
     }
@@ -158,6 +209,18 @@ fn others_where(caller: u64, view: &dyn View, is_wanted: impl Fn(&Client) -> boo
         }
     });
     conns
+}
+
+/// Parses the arguments of `FLOTILLA TOP [COUNT rows]`.
+fn parse_top(words: &[&[u8]]) -> Result<ControlCommand<'static>, &'static str> {
+    let count = match words {
+        [] => TOP_COUNT_DEFAULT,
+        [name, count] if name.eq_ignore_ascii_case(b"count") => {
+            up_to(ROWS_MAX as u64, count).ok_or("ERR COUNT must be between 1 and 100")? as usize
+        }
+        _ => return Err("ERR syntax error"),
+    };
+    Ok(ControlCommand::Top { count })
 }
 
 /// Parses the arguments of `CLIENT PAUSE timeout [WRITE | ALL]`.

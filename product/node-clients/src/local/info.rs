@@ -12,6 +12,7 @@
 
 use std::fmt::Write;
 
+use flotilla_access::Reason;
 use flotilla_node_base::event::PortKind;
 use flotilla_resp::encode;
 
@@ -26,7 +27,7 @@ use crate::status::{CacheDatabase, DatabaseQuota, ReplicaStatus, Status};
 /// A section's argument name, heading and writer function.
 type Section = (&'static str, &'static str, fn(&Inputs<'_>, &mut Lines));
 
-const SECTIONS: [Section; 15] = [
+const SECTIONS: [Section; 17] = [
     ("server", "Server", server),
     ("clients", "Clients", clients),
     ("memory", "Memory", memory),
@@ -34,12 +35,14 @@ const SECTIONS: [Section; 15] = [
     ("stats", "Stats", stats),
     ("replication", "Replication", replication),
     ("cpu", "CPU", cpu),
+    ("hotkeys", "Hotkeys", hot_keys),
     ("modules", "Modules", modules),
     (COMMANDSTATS, "Commandstats", commandstats),
     ("errorstats", "Errorstats", errorstats),
     (LATENCYSTATS, "Latencystats", latencystats),
     ("cluster", "Cluster", cluster),
     ("keyspace", "Keyspace", keyspace),
+    (KEYSIZES, "Keysizes", key_sizes),
     ("raft", "Raft", raft),
     (SENTINEL, "Sentinel", sentinel),
 ];
@@ -47,6 +50,9 @@ const SECTIONS: [Section; 15] = [
 /// The sections that are omitted by default, as in Redis.
 const COMMANDSTATS: &str = "commandstats";
 const LATENCYSTATS: &str = "latencystats";
+
+/// The section that a client must name, since it takes a scan of all keys (`key_sizes.rs`).
+const KEYSIZES: &str = "keysizes";
 
 /// The section that only the Sentinel port has, and all sections of that port.
 const SENTINEL: &str = "sentinel";
@@ -58,6 +64,7 @@ struct Inputs<'a> {
     port_kind: PortKind,
     view: &'a dyn View,
     status: &'a Status,
+    key_sizes: &'a [(String, String)],
 }
 
 /// The lines of a reply.
@@ -85,8 +92,13 @@ impl Lines {
     }
 }
 
-/// `INFO [section …]`.
-pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
+/// `INFO [section …]`, with the fields of `# Keysizes` if the client has named that section.
+pub(super) fn reply(
+    client: &Client,
+    key_sizes: &[(String, String)],
+    view: &dyn View,
+    out: &mut Vec<u8>,
+) {
     let requested: Vec<Vec<u8>> =
         client.args().iter().skip(1).map(<[u8]>::to_ascii_lowercase).collect();
     let has = |names: &[&str]| {
@@ -100,14 +112,15 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             PortKind::Plain | PortKind::Cluster => name != SENTINEL,
         };
         let is_default = ![COMMANDSTATS, LATENCYSTATS].contains(&name);
-        is_offered && (wants_all || (wants_default && is_default) || has(&[name]))
+        let is_implied = name != KEYSIZES && (wants_all || (wants_default && is_default));
+        is_offered && (is_implied || has(&[name]))
     };
     // As in Redis, an unknown section gives an empty text, and no error.
     if !SECTIONS.iter().any(|(name, ..)| is_requested(name)) {
         return super::text(out, "");
     }
     let status = view.status();
-    let inputs = Inputs { client, port_kind: client.port_kind(), view, status: &status };
+    let inputs = Inputs { client, port_kind: client.port_kind(), view, status: &status, key_sizes };
     let mut lines = Lines::default();
     for (name, heading, section) in SECTIONS {
         if is_requested(name) {
@@ -156,6 +169,9 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
 
 fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("connected_clients", inputs.status.clients);
+    if let clients_max @ 1.. = inputs.view.process().clients_max {
+        lines.field("maxclients", clients_max);
+    }
     let (census, blocked) = inputs.view.census();
     lines.field("blocked_clients", blocked);
     lines.field("tracking_clients", inputs.status.tracking.clients);
@@ -173,6 +189,10 @@ fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {
         lines.size("used_memory_rss", resident);
         let ratio = resident as f64 / used.max(1) as f64;
         lines.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
+        lines.field("mem_fragmentation_bytes", resident.cast_signed() - used.cast_signed());
+    }
+    if let total @ 1.. = inputs.view.process().system_memory_bytes {
+        lines.size("total_system_memory", total);
     }
     lines.size("used_memory_peak", inputs.status.used_memory_peak.max(used));
     lines.field("used_memory_dataset", bytes);
@@ -214,6 +234,7 @@ fn persistence(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("rdb_saves", saves.successes);
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);
+    lines.field("aof_last_bgrewrite_status", if inputs.status.disk_full { "err" } else { "ok" });
     // Redis's field for a log that cannot be written; clients and monitoring tools know it.
     lines.field("aof_last_write_status", if inputs.status.disk_full { "err" } else { "ok" });
     lines.field("disk_full", if inputs.status.disk_full { "yes" } else { "no" });
@@ -230,6 +251,7 @@ fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     lines.field("instantaneous_input_kbps", kilobytes(rate.input_bytes));
     lines.field("instantaneous_output_kbps", kilobytes(rate.output_bytes));
+    lines.field("rejected_connections", inputs.view.stats().rejected_connections());
     lines.field("total_error_replies", inputs.status.errors);
     let (lookups, found) = inputs
         .status
@@ -239,6 +261,8 @@ fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("keyspace_hits", found);
     lines.field("keyspace_misses", lookups - found);
     let expired: u64 = inputs.status.data_replicas().map(|replica| replica.expired).sum();
+    let fields: u64 = inputs.status.data_replicas().map(|replica| replica.expired_fields).sum();
+    lines.field("expired_subkeys", fields);
     lines.field("expired_keys", expired);
     let evicted: u64 = inputs.status.data_replicas().map(|replica| replica.evicted).sum();
     lines.field("evicted_keys", evicted);
@@ -261,6 +285,41 @@ fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("sentinel_switches", inputs.status.sentinel.switches);
     lines.field("longest_turn_usec", inputs.status.longest_turn_micros);
     lines.field("longest_turn_lately_usec", inputs.status.longest_turn_lately_micros);
+    refusals(inputs, lines);
+}
+
+/// The part of `# Stats` about closed clients, slow commands and denials.
+fn refusals(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let stats = inputs.view.stats();
+    lines.field("evicted_clients", stats.closed.for_memory);
+    lines.field("client_output_buffer_limit_disconnections", stats.closed.for_output);
+    let slow = stats.timing.slow_log.totals;
+    let millis = |micros: u64| format!("{:.2}", micros as f64 / 1_000.0);
+    lines.field("slowlog_commands_count", slow.count);
+    lines.field("slowlog_commands_time_ms_max", millis(slow.micros_max));
+    lines.field("slowlog_commands_time_ms_sum", millis(slow.micros));
+    for (name, reason) in [
+        ("auth", Reason::Auth),
+        ("cmd", Reason::Command),
+        ("key", Reason::Key),
+        ("channel", Reason::Channel),
+    ] {
+        lines.field(&format!("acl_access_denied_{name}"), inputs.view.access_log().total(reason));
+    }
+    // No client logs in by its certificate.
+    lines.field("acl_access_denied_tls_cert", 0);
+}
+
+/// This node's tracking of hot keys, from `HOTKEYS START` until `RESET`.
+fn hot_keys(inputs: &Inputs<'_>, lines: &mut Lines) {
+    if let Some(tracking) = &inputs.view.stats().profile.hot_keys {
+        lines.field("hotkeys-tracking-active", u8::from(tracking.is_active()));
+        lines.field("hotkeys-cmd-cpu-time", tracking.own_millis());
+    }
+}
+
+fn key_sizes(inputs: &Inputs<'_>, lines: &mut Lines) {
+    inputs.key_sizes.iter().for_each(|(name, histogram)| lines.field(name, histogram));
 }
 
 /// The CPU time of the process, in seconds. Nodes in one process report the same values.

@@ -17,7 +17,9 @@ mod cluster;
 mod config;
 mod control;
 mod debug;
+mod hot_keys;
 mod info;
+mod key_sizes;
 mod latency;
 mod listing;
 mod memory;
@@ -44,6 +46,7 @@ use crate::connection::{Client, ClientChange};
 pub(crate) use change::{Change, NodeAction};
 pub use config::Reconfigured;
 pub(crate) use control::{ControlCommand, is_control};
+pub(crate) use hot_keys::HotKeysCommand;
 pub(crate) use saving::{SaveReply, SaveStatus};
 pub(crate) use shutdown::Shutdown;
 pub(crate) use view::View;
@@ -84,8 +87,13 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Wait => wait::wait(client, view, out),
         Local::WaitAof => wait::wait_for_disks(client, view, out),
         Local::Lolwut => debug::lolwut(client, out),
-        Local::Monitor => return control::reply(client, spec, view, out),
-        Local::Info => info::reply(client, view, out),
+        Local::Monitor | Local::HotKeys(_) | Local::Flotilla(FlotillaVerb::Top) => {
+            return control::reply(client, spec, view, out);
+        }
+        Local::Info if key_sizes::is_wanted(client) => {
+            return control::reply(client, spec, view, out);
+        }
+        Local::Info => info::reply(client, &[], view, out),
         Local::Sentinel => sentinel::reply(client, view, out),
         Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(view, out),
         Local::Role => info::role(client, view, out),

@@ -1,9 +1,8 @@
 //! `SLOWLOG` and its subcommands, except `HELP`.
 //!
 //! This file only formats this node's slow log (`stats/timing/slow_log.rs`), as Redis 7 does.
-//! Unlike in Redis, an entry's time runs from the command's arrival to its reply, and so includes
-//! the wait for a quorum. Blocking commands are not timed. Commands of one name that arrive
-//! together and are answered together share one entry.
+//! Blocking commands are not timed. Commands of one name that arrive together and are answered
+//! together share one entry.
 //!
 //! The command table has checked that `LEN` and `RESET` have no further argument.
 
@@ -42,13 +41,12 @@ pub(super) fn reply(
                     encode::array_header(out, 6);
                     encode::integer(out, entry.id as i64);
                     encode::integer(out, entry.unix_seconds as i64);
-                    encode::integer(out, entry.micros as i64);
-                    let args = entry.args.as_args();
+                    encode::integer(out, entry.work.micros as i64);
+                    let args = entry.work.args.as_args();
                     encode::array_header(out, args.len());
                     args.iter().for_each(|word| encode::bulk(out, word));
-                    let (address, name) = &entry.client;
-                    encode::bulk(out, address);
-                    encode::bulk(out, name);
+                    encode::bulk(out, &entry.work.client.address);
+                    encode::bulk(out, &entry.work.client.name);
                 }
             }
         },

@@ -16,6 +16,7 @@ use flotilla_shard::Slot;
 use crate::connection::{Census, Client};
 use crate::redis_replicas::RedisReplicaStatus;
 use crate::settings::Settings;
+use crate::stats::Stats;
 use crate::stats::activity::Traffic;
 use crate::stats::command_counts::CommandCount;
 use crate::stats::timing::Timing;
@@ -126,8 +127,13 @@ pub(crate) trait View {
     /// Appends the reply to a client's `PUBSUB`.
     fn describe_channels(&self, client: &Client, verb: PubSubVerb, out: &mut Vec<u8>);
 
+    /// The other statistics of the clients.
+    fn stats(&self) -> &Stats;
+
     /// The latency statistics.
-    fn timing(&self) -> &Timing;
+    fn timing(&self) -> &Timing {
+        &self.stats().timing
+    }
 
     /// The process statistics last reported by the driver.
     fn process(&self) -> Process;

@@ -192,7 +192,11 @@ pub(crate) fn runs_when_cut_off(spec: &Spec, is_loading: bool) -> bool {
             | Local::Unwatch,
         ) => true,
         _ if is_loading => false,
-        Route::Local(Local::Config(ConfigVerb::Get) | Local::Client(ClientVerb::List))
+        Route::Local(
+            Local::Config(ConfigVerb::Get)
+            | Local::Client(ClientVerb::List)
+            | Local::Flotilla(FlotillaVerb::Top),
+        )
         | Route::Unsubscribe(_) => true,
         _ => !needs_cluster(spec) && !spec.has(Flag::Admin),
     }

@@ -205,6 +205,17 @@ impl Catalog {
         })
     }
 
+    /// The first bytes of the script with this SHA-1, which is given in hexadecimal.
+    pub(super) fn start_of_text(
+        &self,
+        metadata: Option<&Metadata>,
+        name: &[u8],
+    ) -> Option<Vec<u8>> {
+        const BYTES_MAX: usize = 120;
+        let text = self.text(metadata, parse_sha1(name)?)?;
+        Some(text.bytes().iter().take(BYTES_MAX).copied().collect())
+    }
+
     /// The text with this SHA-1, from the cache or else from `SCRIPT LOAD`.
     fn text(&self, metadata: Option<&Metadata>, name: Sha1) -> Option<Text> {
         if let Some(buffer) = self.cache.get(&name) {

@@ -23,6 +23,7 @@ use flotilla_kv::scripts::{
 };
 use flotilla_lua::Flags;
 use flotilla_node_base::facts::Facts;
+use flotilla_node_base::gate::Gate;
 use flotilla_node_coordinator::FetchedReplies;
 use flotilla_node_io::transport::codec::Topic;
 use flotilla_node_requests::shard_reply::error_text;
@@ -109,8 +110,10 @@ impl<'a> NodeView<'a> {
             return Some(READ_ONLY.to_owned());
         }
         if self.shards.lacks_replicas {
-            // Only this code makes the replicas of every version refuse deletions too.
-            return Some("READONLY Not enough good replicas to write.".to_owned());
+            // Only `READONLY` makes the replicas of the previous release refuse deletions too.
+            let has_own_code = self.facts.has(Gate::ScriptErrorsOfRedis8);
+            let code = if has_own_code { "NOREPLICAS" } else { "READONLY" };
+            return Some(format!("{code} Not enough good replicas to write."));
         }
         let reply =
             self.shards.growth.shortage_error(concerned.iter().copied(), flags.allow_oom)?;
@@ -203,6 +206,9 @@ impl<'a> CallEnvironment<'a> {
         setting.may_suspend = true;
         setting.instructions_max = self.view.instructions_max;
         setting.permissions = user.permissions_of_scripts();
+        if setting.permissions.is_some() && self.view.facts.has(Gate::ScriptErrorsOfRedis8) {
+            setting.user = Some(user.name());
+        }
         setting.growth_error = self.growth_error.as_deref();
         setting.full_databases = self.full_databases;
         setting.allows_oom = self.allows_oom;

@@ -268,6 +268,16 @@ impl Scripts {
         }
     }
 
+    /// The reply slot of a run's first call.
+    pub(crate) fn place_of(&self, run: u64) -> Option<u64> {
+        Some(self.running.get(&run)?.reply_slot())
+    }
+
+    /// The first bytes of the script with this SHA-1, which is given in hexadecimal.
+    pub(crate) fn start_of_text(&self, shards: &Shards, name: &[u8]) -> Option<Vec<u8>> {
+        self.catalog.start_of_text(stored_metadata(shards), name)
+    }
+
     /// The number of scripts, functions and libraries.
     pub(crate) fn counts(&self, shards: &Shards) -> [usize; 3] {
         self.catalog.counts(stored_metadata(shards))

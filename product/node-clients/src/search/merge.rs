@@ -25,7 +25,7 @@ pub(crate) type Merged = Vec<Result<Gathered, Vec<u8>>>;
 #[derive(Debug)]
 pub struct MergeJob {
     /// The client of the search.
-    pub(super) conn: ConnId,
+    pub conn: ConnId,
     /// The state of each command of the round.
     pub(super) gatherers: Vec<Gatherer>,
     /// The reply of each shard, with a part or an error for each command.

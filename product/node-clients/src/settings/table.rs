@@ -130,6 +130,13 @@ const fn limit(name: Words, value: fn(&Options) -> u64) -> Setting {
 /// All settings.
 pub static SETTINGS: &[Setting] = &[
     node(
+        "acl-pubsub-default",
+        "resetchannels",
+        Choice(&["allchannels", "resetchannels"]),
+        "Channels of a new user or selector: allchannels, or resetchannels for none",
+    ),
+    node("acllog-max-len", "128", COUNT, "Entries that ACL LOG keeps, up to 10,000"),
+    node(
         "busy-reply-threshold",
         "5000",
         COUNT,
@@ -265,8 +272,6 @@ pub static SETTINGS: &[Setting] = &[
     stored("stream-node-max-bytes", "4096", Bytes(0)),
     stored("zset-max-listpack-entries", "128", COUNT),
     stored("zset-max-listpack-value", "64", Bytes(0)),
-    fixed("acl-pubsub-default", "resetchannels"),
-    fixed("acllog-max-len", "128"),
     fixed("appendfsync", "always"),
     fixed("appendonly", "yes"),
     fixed("cluster-enabled", "no"),

@@ -31,10 +31,18 @@ pub struct CommandCounts {
     codes: BTreeMap<Vec<u8>, u64>,
     /// The total number of error replies.
     errors: u64,
+    /// Whether a code has found no room, and whether the node has warned of that.
+    has_dropped_code: bool,
+    has_warned: bool,
 }
 
 /// The most error codes counted separately, since scripts can invent codes.
 const CODES_MAX: usize = 128;
+/// The codes of the node's own errors, which are counted beyond [`CODES_MAX`].
+const OWN_CODES: &str = "ABORTED ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT DENIED ERR \
+    EXECABORT INVALIDOBJ IOERR LOADING LOST MISCONF MOVED NOAUTH NOGROUP NOMASTERLINK NOPERM \
+    NOPROTO NOREADER NOREPLICAS NOSCRIPT NOTBUSY OOM READONLY TRYAGAIN UNAVAILABLE UNBLOCKED \
+    UNCERTAIN UNKILLABLE WRONGPASS WRONGTYPE";
 
 /// The statistics of one command.
 #[derive(Clone, Copy, Debug)]
@@ -141,12 +149,26 @@ impl CommandCounts {
         }
     }
 
-    /// Counts error replies. Beyond `CODES_MAX` codes, a new one counts only in the total.
+    /// Counts error replies. Beyond `CODES_MAX` codes, a script's new one counts only in the total.
     fn add_code(&mut self, code: Vec<u8>, count: u64) {
         self.errors += count;
-        if self.codes.len() < CODES_MAX || self.codes.contains_key(&code) {
+        let is_own = || OWN_CODES.split(' ').any(|own| own.as_bytes() == code);
+        if self.codes.len() < CODES_MAX || self.codes.contains_key(&code) || is_own() {
             *self.codes.entry(code).or_default() += count;
+        } else {
+            self.has_dropped_code = true;
         }
+    }
+
+    /// Returns the warning that a code was not counted, once.
+    #[inline]
+    pub(crate) fn take_warning(&mut self) -> Option<String> {
+        (self.has_dropped_code && !std::mem::replace(&mut self.has_warned, true)).then(|| {
+            format!(
+                "scripts have returned over {CODES_MAX} error codes, and INFO errorstats omits \
+                 their further ones until CONFIG RESETSTAT; begin such errors with a fixed word"
+            )
+        })
     }
 
     /// The total number of error replies.

@@ -6,6 +6,12 @@
 pub mod activity;
 pub mod command_counts;
 pub(crate) mod errors;
+pub(crate) mod hot_keys;
+pub(crate) mod key_samples;
+pub(crate) mod key_scan;
+pub(crate) mod profile;
+pub(crate) mod rates;
+pub(crate) mod tally;
 pub mod timing;
 
 use flotilla_node_sharding::Samples;
@@ -15,7 +21,11 @@ use crate::status::Process;
 use crate::status::turn_times::TurnTimes;
 use activity::Activity;
 use command_counts::CommandCounts;
-use timing::Timing;
+use key_samples::KeySamples;
+use key_scan::KeyScans;
+use profile::Profile;
+use rates::ClusterRates;
+use timing::{TimedCommand, Timing};
 
 /// The statistics of a node's client side. The members are independent of each other.
 #[derive(Debug, Default)]
@@ -36,6 +46,29 @@ pub struct Stats {
     pub(crate) turn_times: TurnTimes,
     /// The driver's latest report about its process.
     pub process: Process,
+    /// The rejected connections in that report at the last reset.
+    rejected_before: u64,
+    /// The clients that a limit has closed.
+    pub(crate) closed: ClosedClients,
+    /// The load by key, client and script, while somebody looks.
+    pub(crate) profile: Profile,
+    /// The memory by prefix, while somebody looks.
+    pub(crate) key_scans: KeyScans,
+    /// The uses of keys that their leaders don't see.
+    pub(crate) key_samples: KeySamples,
+    /// The calls of scripts since the last one that has reported its commands.
+    pub(crate) unsampled_scripts: u64,
+    /// The traffic of all nodes.
+    pub(crate) rates: ClusterRates,
+}
+
+/// The numbers of clients that a limit has closed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClosedClients {
+    /// By `client-output-buffer-limit`.
+    pub(crate) for_output: u64,
+    /// By the limits on the memory of all clients.
+    pub(crate) for_memory: u64,
 }
 
 impl Stats {
@@ -51,6 +84,32 @@ impl Stats {
         self.activity = Activity::default();
         self.turn_times = TurnTimes::default();
         self.leased_reads = 0;
-        self.timing.reset_histograms();
+        self.rejected_before = self.process.rejected_connections;
+        self.closed = ClosedClients::default();
+        self.timing.reset_totals();
+    }
+
+    /// The clients that the driver has refused since the start or the last reset.
+    pub fn rejected_connections(&self) -> u64 {
+        self.process.rejected_connections.saturating_sub(self.rejected_before)
+    }
+
+    /// Counts the reply to a command. Returns whether the caller must pass that command to
+    /// `Clients::set_example`.
+    #[inline]
+    #[must_use = "the slow log or the profile needs the command"]
+    pub(crate) fn note_reply(&mut self, command: TimedCommand, bytes: usize) -> bool {
+        !self.timing.extends_group(command) && self.note_other_reply(command, bytes)
+    }
+
+    #[inline(never)]
+    fn note_other_reply(&mut self, command: TimedCommand, bytes: usize) -> bool {
+        let is_first = self.timing.begin_group(command);
+        if !self.profile.is_on() {
+            return is_first;
+        }
+        // Without a current group, each reply comes here. So the fast path has no check of its own.
+        self.timing.end_group();
+        self.profile.samples_reply(bytes) | is_first
     }
 }

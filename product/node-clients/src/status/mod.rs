@@ -9,6 +9,7 @@
 mod health;
 pub mod readers;
 pub mod report;
+pub mod top;
 pub(crate) mod turn_times;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,9 @@ pub struct Status {
     pub me: u32,
     /// The number of boots of this node.
     pub incarnation: u64,
+    /// Whether one of these boots was the node's own restart after it had joined the cluster.
+    #[serde(default)]
+    pub has_restarted_to_join: bool,
     /// Whether the node waits for nothing: `waiting_for` is empty.
     pub ready: bool,
     /// The reasons why the node is not ready, as text.
@@ -288,6 +292,12 @@ pub struct Process {
     pub system_micros: u64,
     /// The resident memory, bytes; 0 if unknown.
     pub resident_bytes: u64,
+    /// The memory of the machine, bytes; 0 if unknown.
+    pub system_memory_bytes: u64,
+    /// The most clients that the driver accepts; 0 if unknown.
+    pub clients_max: u64,
+    /// The clients that the driver has refused at that limit.
+    pub rejected_connections: u64,
     /// The work of this node's IO threads.
     pub io: IoActivity,
 }
@@ -408,6 +418,9 @@ pub struct ReplicaStatus {
     /// The number of expired keys that the replica has removed as leader since this boot.
     #[serde(default)]
     pub expired: u64,
+    /// The same for the fields of hashes, since the replica has loaded its table.
+    #[serde(default)]
+    pub expired_fields: u64,
     /// The number of keys that the replica has evicted as leader since this boot.
     #[serde(default)]
     pub evicted: u64,

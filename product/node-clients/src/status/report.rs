@@ -81,6 +81,7 @@ impl Overview<'_> {
             known_level: self.facts.options.known_level,
             me: self.facts.me.0,
             incarnation: self.facts.origin.incarnation,
+            has_restarted_to_join: self.has_restarted_to_join(),
             ready: waiting_for.is_empty(),
             waiting_for,
             unready,
@@ -118,7 +119,7 @@ impl Overview<'_> {
             process: self.clients.stats().process.id,
             disk: self.cluster.founding.own_disk().0,
             repaired: self.shards.repaired(),
-            clients: self.clients.connections().len(),
+            clients: self.clients.connections().len() + self.io.links.new_connections.len() as u64,
             connections: self.clients.stats().accepted,
             leased_reads: self.clients.stats().leased_reads,
             commands: self.clients.stats().commands.total(),
@@ -129,6 +130,13 @@ impl Overview<'_> {
             shards: self.shard_statuses(),
             replicas: self.shards.replicas.values().map(|it| self.replica_status(it)).collect(),
         }
+    }
+
+    /// Whether this node is no founder, and still has the disk with which it has joined.
+    fn has_restarted_to_join(&self) -> bool {
+        let founding = &self.cluster.founding;
+        let founders = founding.record().map_or(usize::MAX, |record| record.storage_ids.len());
+        self.facts.me.0 as usize > founders && founding.own_disk().0 == 0
     }
 
     fn readers(&self) -> Vec<crate::status::readers::ReaderStatus> {
@@ -300,7 +308,7 @@ impl Overview<'_> {
     }
 
     /// Returns a replica's unfinished builds, by name.
-    fn index_builds(&self, replica: &Replica) -> Vec<IndexBuildStatus> {
+    pub(crate) fn index_builds(&self, replica: &Replica) -> Vec<IndexBuildStatus> {
         let builds = replica.table_figures().index_builds;
         let status = |index: &NamedIndex| {
             let build = builds.iter().find(|build| build.index == index.id)?;
@@ -474,6 +482,7 @@ impl Overview<'_> {
             lookups: replica.lookups().0,
             found: replica.lookups().1,
             expired: replica.expired,
+            expired_fields: replica.table_figures().expired_fields,
             evicted: replica.evicted,
             index_builds: self.index_builds(replica),
             lag: lag.collect(),

@@ -26,6 +26,7 @@ use flotilla_node_io::Io;
 
 use crate::connection::{Client, Listed, reason_of};
 use crate::metadata::unclaimed::Unclaimed;
+use crate::settings::Settings;
 use changes::PendingChange;
 pub(crate) use changes::{FinishedChange, UserChange};
 use first_users::Unstored;
@@ -106,6 +107,11 @@ impl Acl {
             client.note_denials(DenialContext::Lua, denials.collect());
             self.log_denials(facts, io, client);
         }
+    }
+
+    /// Applies changed settings.
+    pub(crate) fn configure(&mut self, settings: &Settings) {
+        self.log.max_len = settings.number("acllog-max-len").try_into().unwrap_or(usize::MAX);
     }
 
     /// Executes `ACL LOG RESET`.

@@ -19,7 +19,7 @@ use super::Computation;
 use super::exclusive::Exclusive;
 use super::execute::{Computed, Environment};
 use crate::work::Class;
-use crate::{Coordinator, CoordinatorEnv, Outgoing};
+use crate::{Coordinator, CoordinatorEnv, Outgoing, WaitingClient};
 
 /// A computation with all that another thread needs to execute its commands.
 #[derive(Debug)]
@@ -40,6 +40,11 @@ impl ComputationJob {
             return;
         }
         self.computed = self.exclusive.resume();
+    }
+
+    /// The client of the commands.
+    pub fn client(&self) -> &WaitingClient {
+        &self.computation.commands.client
     }
 
     /// The handle that stops the job's script, if it runs one.

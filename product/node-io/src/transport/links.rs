@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use flotilla_node_base::event::{ConnId, Connected};
 use flotilla_node_base::id_map::IdMap;
+use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
 use crate::transport::authentication::Nonces;
@@ -22,6 +23,8 @@ use crate::transport::codec::{Directory, FrameNumber, FrameReader, Hello, Purpos
 pub struct NewConnection {
     /// The connection's properties.
     pub connected: Connected,
+    /// The time at which the connection was accepted.
+    pub since: Time,
     /// The bytes received so far.
     pub buffer: Vec<u8>,
 }

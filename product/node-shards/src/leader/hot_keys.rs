@@ -5,12 +5,16 @@
 //! share a bucket wear each other's count down, so the frequent key keeps the bucket [Boyer and
 //! Moore, 1981]. Counts halve every minute. They are not replicated and end with the term.
 //!
+//! A script counts for its declared keys. Other nodes send samples of the uses that the leader does
+//! not see (`node-clients/stats/key_samples.rs`).
+//!
 //! Eviction counts the uses of every key, but only in caches and under an LRU or LFU policy. These
 //! samples work without eviction, in fixed memory. `OBJECT FREQ` replies with the greater number.
 
 use flotilla_kv::Args;
 use flotilla_kv::command::Role;
 use flotilla_kv::entry::Chunk;
+use flotilla_kv::scripts::ScriptCall;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::access_times::entry_with_keys;
@@ -62,7 +66,7 @@ impl HotKeys {
     /// 300,000 give 250. A key that was sampled once at most has 0.
     pub(crate) fn frequency(&mut self, database: u8, key: &[u8], now_ms: u64) -> u8 {
         self.age(now_ms);
-        let hash = xxh3_64_with_seed(key, database.into());
+        let hash = hash_of(database, key);
         match self.buckets.get(hash as usize % BUCKETS) {
             Some(&(owner, samples @ 2..)) if owner == hash => {
                 let uses = samples as usize * MEAN_GAP;
@@ -81,9 +85,12 @@ impl HotKeys {
         // cycle. They range from 0 to `2 * MEAN_GAP - 2`, so the samples are `MEAN_GAP` apart on
         // average.
         self.gap = (self.samples.wrapping_mul(GOLDEN_RATIO) >> 32) as usize % (2 * MEAN_GAP - 1);
-        let Some(spec) = entry_with_keys(args) else { return };
         self.age(now_ms);
-        let mut count = |key| self.count(xxh3_64_with_seed(key, args.database().into()));
+        let mut count = |key| self.count(hash_of(args.database(), key), 1);
+        if let Some(keys) = ScriptCall::keys_of(args) {
+            return keys.for_each(count);
+        }
+        let Some(spec) = entry_with_keys(args) else { return };
         if spec.has_one_key() {
             args.get(1).into_iter().for_each(count);
         } else if !matches!(spec.role, Role::Object | Role::Frequency | Role::IdleTime) {
@@ -92,15 +99,21 @@ impl HotKeys {
         }
     }
 
-    /// Counts one sample of the key with this hash.
-    fn count(&mut self, hash: u64) {
+    /// Counts the samples that a node has taken, by the hashes of their keys.
+    pub(crate) fn add_samples(&mut self, samples: &[(u64, u32)], now_ms: u64) {
+        self.age(now_ms);
+        samples.iter().for_each(|(hash, count)| self.count(*hash, *count));
+    }
+
+    /// Counts samples of the key with this hash.
+    fn count(&mut self, hash: u64, count: u32) {
         if self.buckets.is_empty() {
             self.buckets = vec![(0, 0); BUCKETS];
         }
         match &mut self.buckets[hash as usize % BUCKETS] {
-            (owner, samples) if *owner == hash => *samples = samples.saturating_add(1),
-            (_, samples @ 2..) => *samples -= 1,
-            bucket => *bucket = (hash, 1),
+            (owner, samples) if *owner == hash => *samples = samples.saturating_add(count),
+            (_, samples) if *samples > count => *samples -= count,
+            bucket => *bucket = (hash, count),
         }
     }
 
@@ -115,6 +128,11 @@ impl HotKeys {
             }
         }
     }
+}
+
+/// The hash by which a key is counted. All nodes must agree on it.
+pub fn hash_of(database: u8, key: &[u8]) -> u64 {
+    xxh3_64_with_seed(key, database.into())
 }
 
 #[cfg(test)]

@@ -157,7 +157,7 @@ pub struct LeaderState {
     pub(crate) snapshot_reads: Vec<(BarrierId, LeaderRead)>,
     /// The entries that may wake blocked clients, and so must not commit early.
     waking: early_replies::Waking,
-    hot_keys: HotKeys,
+    pub(crate) hot_keys: HotKeys,
     access_times: AccessTimes,
     /// The id of the last request to the Raft core.
     next_request: u64,

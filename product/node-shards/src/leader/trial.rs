@@ -33,8 +33,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::grants::trial_bytes;
-use flotilla_kv::Machine;
 use flotilla_kv::machine::{LongScript, TrialVerdict};
+use flotilla_kv::{Machine, Origin};
 use flotilla_lua::Interrupt;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::log_line::{LogLine, LogTopic};
@@ -101,6 +101,7 @@ pub struct KillSwitch {
 pub(crate) struct TrialRun {
     /// The script's place in the lock queue.
     place: u64,
+    pub(crate) request: (Origin, u64),
     /// The cluster's feature level.
     level: u8,
     instructions_max: u64,
@@ -231,6 +232,7 @@ impl CurrentScript {
         assert!(self.script.is_suspended, "only a suspended script gets a trial");
         self.phase = Phase::Ready(TrialRun {
             place: self.script.place,
+            request: self.script.request,
             level: facts.level,
             instructions_max: facts.options.max_script_instructions,
             memory_bytes: trial_bytes(facts, io, shard),
@@ -278,7 +280,7 @@ impl Drop for KillSwitch {
 impl TrialRun {
     /// Tries the script. A panic becomes an error (P13), which halts the replica.
     pub(crate) fn execute(&self, machine: &mut Machine) -> Result<TrialVerdict, String> {
-        let Self { place, level, instructions_max, memory_bytes, interrupt } = self.clone();
+        let Self { place, level, instructions_max, memory_bytes, interrupt, .. } = self.clone();
         let trial = || machine.try_script(place, level, instructions_max, memory_bytes, interrupt);
         catch_unwind(AssertUnwindSafe(trial)).map_err(|panic| panic_text(panic.as_ref()))
     }

@@ -16,6 +16,7 @@ use flotilla_kv::{AwaitedKey, Machine, SlotSet};
 use flotilla_lua::Interrupt;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
+use flotilla_node_io::transport::codec::RequestNumber;
 use flotilla_raft::{Entry, Index, Time};
 use flotilla_shard::ShardId;
 
@@ -24,7 +25,7 @@ use crate::indexing::update_in_job;
 use crate::leader::heavy_reads::HeavyReads;
 use crate::leader::trial::TrialRun;
 use crate::replica::watch::Watch;
-use crate::replica::{Applied, Failure, Fault, Replica, State};
+use crate::replica::{Applied, Failure, Fault, Replica, State, payload_of};
 use crate::replies::Replies;
 use crate::searches::{HeavySearch, Scans};
 
@@ -44,6 +45,8 @@ pub struct TableJob {
     task: Task,
     /// Whether the indexes need another job before the next entry.
     is_behind: bool,
+    /// The origin and the seq of the write in which the job's entry had paused.
+    resumed: Option<(Origin, u64)>,
 }
 
 /// The work of a job. The options are empty until the job has run.
@@ -133,6 +136,8 @@ pub struct TableStats {
     pub index_builds: Vec<BuildProgress>,
     /// The key lookups by reads, and the hits.
     pub(crate) lookups: (u64, u64),
+    /// The fields of hashes that the table has removed because they had expired.
+    pub expired_fields: u64,
     /// The changes to keys since the last snapshot began.
     pub changes: u64,
     /// The lead of the shard's clock over the wall clock, milliseconds.
@@ -156,6 +161,7 @@ impl TableJob {
         match &mut self.task {
             Task::Apply { paused, watch, applied } => {
                 let PausedEntry { entry, answers, begun, audience } = paused;
+                self.resumed = self.machine.paused_request(payload_of(entry));
                 let is_answered = |origin| audience.has(origin);
                 let rest = watch.apply_in_job(&mut self.machine, entry, is_answered, answers);
                 *applied = Some(rest.after(begun.take()));
@@ -170,6 +176,22 @@ impl TableJob {
             Task::Index => self.is_behind = update_in_job(&mut self.machine),
             Task::Trial(trial, result) => *result = Some(trial.execute(&mut self.machine)),
         }
+    }
+
+    /// The request for which the job has worked, once it has run. An entry's later requests count
+    /// for the one in which the entry had paused.
+    pub fn request(&self) -> Option<(ShardId, Origin, RequestNumber)> {
+        let of_read = |reads: &HeavyReads| {
+            let read = reads.first();
+            (read.origin, RequestNumber::Read(read.id))
+        };
+        let (origin, request) = match &self.task {
+            Task::Read(reads) => of_read(reads),
+            Task::Search(search) => of_read(&search.reads),
+            Task::Trial(trial, _) => (trial.request.0, RequestNumber::Write(trial.request.1)),
+            _ => self.resumed.map(|(origin, seq)| (origin, RequestNumber::Write(seq)))?,
+        };
+        Some((self.shard, origin, request))
     }
 
     /// The shard whose table the job has.
@@ -247,6 +269,7 @@ impl Replica {
                 index_bytes: machine.index_bytes(),
                 index_builds: machine.index_builds(),
                 lookups: machine.lookups(),
+                expired_fields: machine.expired_fields(),
                 changes: machine.key_changes(),
                 ahead_ms: machine.ahead_ms(),
             },
@@ -338,7 +361,8 @@ impl Replica {
             };
             (machine, task)
         };
-        Some(Box::new(TableJob { shard: self.shard, number, machine, task, is_behind: false }))
+        let shard = self.shard;
+        Some(Box::new(TableJob { shard, number, machine, task, is_behind: false, resumed: None }))
     }
 
     /// Returns the most urgent work that waits for a job.

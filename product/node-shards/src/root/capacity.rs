@@ -201,6 +201,13 @@ impl Shards {
         }
     }
 
+    /// Counts a node's samples of the keys in a shard that this node leads, for `OBJECT FREQ`.
+    pub fn on_key_samples(&mut self, facts: &Facts, shard: ShardId, samples: &[(u64, u32)]) {
+        if let Some(lead) = self.replicas.lead_mut(shard) {
+            lead.hot_keys.add_samples(samples, facts.last_now.wall_ms);
+        }
+    }
+
     /// Puts in force the index definitions that the local replica of the meta shard has. The
     /// catalog so far `is_current` if it has every acknowledged change.
     pub fn follow_catalog(&mut self, facts: &Facts, io: &mut Io, is_current: bool) {

@@ -15,6 +15,7 @@ mod connection_slow_clients;
 mod exec;
 mod exec_packing;
 mod leaving;
+mod load;
 mod local;
 mod local_ahead;
 mod local_commands;
@@ -138,7 +139,7 @@ fn an_allowed_command_writes_on_every_path() {
 #[test]
 fn a_forbidden_command_is_denied_on_every_path() {
     let forbid = |host: &mut Host| host.ask("ACL SETUSER ann -@write +del");
-    assert_refused(forbid, &["-NOPERM ", "can't run this command"]);
+    assert_refused(forbid, &["-NOPERM ", "ACL failure in script: User ann has no permissions"]);
 }
 
 #[test]

@@ -84,7 +84,13 @@ impl Publisher {
             return;
         }
         self.published = Some(now);
-        node.note_process(Process { io: network.io_activity(), ..usage::process() });
+        node.note_process(Process {
+            io: network.io_activity(),
+            clients_max: network.accepted_max() as u64,
+            rejected_connections: network.rejected(),
+            ..usage::process()
+        });
+        let rates = node.measure_rates(self.clock.now());
         log::logger().flush();
         if self.publishes {
             let status = node.status(self.clock.now());
@@ -95,7 +101,7 @@ impl Publisher {
                 sync_times: frames.sync_times().clone(),
                 certificate_expires_at: None,
             };
-            self.shared.page().update(node, &report);
+            self.shared.page().update(node, &report.status, rates);
             self.shared.publish(report);
         }
     }

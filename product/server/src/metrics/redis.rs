@@ -35,6 +35,11 @@ fn clients(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.gauge("redis_tracking_total_keys", "Keys that clients may have cached", tracking.keys)?;
     let accepted = "Client connections accepted";
     to.counter("redis_connections_received", accepted, status.connections)?;
+    let rejected = "Clients refused at the limit of clients";
+    to.counter("redis_rejected_connections", rejected, figures.rejected_connections)?;
+    if let clients_max @ 1.. = figures.process.clients_max {
+        to.gauge("redis_config_maxclients", "The limit of clients", clients_max)?;
+    }
     let traffic = figures.traffic;
     to.counter("redis_net_input_bytes", "Bytes received from clients", traffic.input_bytes)?;
     to.counter("redis_net_output_bytes", "Bytes that were sent to clients", traffic.output_bytes)
@@ -53,6 +58,9 @@ fn memory(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     if resident > 0 {
         let help = "Resident set size of the process";
         to.gauge("redis_memory_used_rss_bytes", help, resident)?;
+    }
+    if let total @ 1.. = report.figures.process.system_memory_bytes {
+        to.gauge("redis_total_system_memory_bytes", "Memory of the machine", total)?;
     }
     let most = "Memory that the process may use, 0 for no limit";
     to.gauge("redis_memory_max_bytes", most, status.max_memory)

@@ -196,6 +196,7 @@ impl Network {
 
     /// Rejects a client beyond the limit with an error reply.
     pub(super) fn reject_client(&mut self, at: usize) {
+        self.rejected += 1;
         if let Some(Connection { encryption, socket, .. }) = self.connections[at].as_mut() {
             let socket = &mut &**socket;
             // Before the end of its handshake, TLS sends nothing.
@@ -314,6 +315,7 @@ impl Network {
         let nodes_max = if port_kind == PortKind::Plain { NODES_MAX } else { 0 };
         let open = self.accepted_sockets();
         if open >= self.accepted_max + nodes_max {
+            self.rejected += 1;
             let _ = io::Write::write(&mut socket, TOO_MANY_CLIENTS);
             return;
         }

@@ -20,12 +20,20 @@
  * @typedef {{shard: number, from: number[], to: number[]}} ReplicaMove
  * @typedef {{shard: number, halt?: {reason: string}}} Replica
  * @typedef {{me: number, cluster: string, health: Health, waiting_for: string[], replicas: Replica[],
- *   nodes: Member[], shards: Shard[], moves: ReplicaMove[]}} Status
+ *   nodes: Member[], shards: Shard[], moves: ReplicaMove[], readers?: Reader[]}} Status
+ * @typedef {{name: string, place: ?number, age_ms: ?number, lost: boolean, failure?: string}} Reader
  * @typedef {{from: number, to: number, slots: Slots[]}} KeyMove
  * @typedef {{name: string, shard: ?number, members: string[]}} Group
- * @typedef {{unix_seconds: number, micros: number, command: string}} SlowCommand
- * @typedef {{status: Status, samples: Record<string, number>[], moving: ?KeyMove, groups: ?Group[],
- *   slow_commands: ?SlowCommand[]}} Page
+ * @typedef {{node: number, unix_seconds: number, micros: number, command: string, client: string, user: string}} SlowCommand
+ * @typedef {{name: string, database?: number, client?: {id: number, name: string, user: string}, text?: string,
+ *   percent: number, calls_per_second: number, bytes_per_second: number}} Load
+ * @typedef {{name: string, database?: number, type?: string, length?: number, keys?: number, bytes: number}} Size
+ * @typedef {{missing_shards: number[], age_seconds: number, keys: number, bytes: number, prefixes: Size[], types: Size[],
+ *   indexes: Size[], largest_keys: Size[]}} Memory
+ * @typedef {{nodes: number[], silent_nodes: number[], seconds: number, keys: Load[], prefixes: Load[], clients: Load[],
+ *   hosts: Load[], users: Load[], commands: Load[], scripts: Load[], memory: Memory}} Top
+ * @typedef {{status: Status, samples: Record<string, number>[], latest: Record<string, number>, moving: ?KeyMove,
+ *   groups: ?Group[], slow_commands: ?SlowCommand[], activities: string[], top: ?Top}} Page
  * @typedef {Node | string} Child
  */
 
@@ -87,7 +95,17 @@ const shardLabel = (shard) => (shard ? dot(colorOf(shard), String(shard)) : "–
 /** @type {(number: number) => string} */
 const whole = (number) => Math.round(number).toLocaleString("en");
 /** @type {(bytes: number) => string} */
-const size = (bytes) => (bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(2)} GiB`);
+const size = (bytes) => {
+  const power = Math.min(3, Math.floor(Math.log2(bytes || 1) / 10));
+  return power > 0 ? `${(bytes / 1024 ** power).toFixed(1)} ${"KMG"[power - 1]}iB` : `${whole(bytes)} B`;
+};
+/** @type {(seconds: number) => string} */
+const period = (seconds) => {
+  if (seconds < 120) return `${whole(seconds)} s`;
+  return seconds < 7200 ? `${whole(seconds / 60)} minutes` : `${whole(seconds / 3600)} hours`;
+};
+/** @type {(command: string) => string} */
+const withheld = (command) => `This user lacks +${command}, or the node can't confirm its users.`;
 /** @type {(micros: number) => string} */
 const duration = (micros) => (micros < 1000 ? `${micros} µs` : `${(micros / 1000).toFixed(1)} ms`);
 /** @type {(ranges: Slots[]) => number} */
@@ -175,45 +193,110 @@ function showShards({ shards, health }) {
   show("shards", table(["shard", "slots", "leader", "on nodes", "keys", "size", "writes/s", "reads/s"], rows));
 }
 
-/** @param {Page["samples"]} samples */
-function showCharts(samples) {
+/** @param {Page} page */
+function showCharts({ samples, latest }) {
   const last = samples.at(-1);
   if (!last) return;
   const span = last.uptime_ms - samples[0].uptime_ms || 1;
-  show("span", `This node in the last ${whole(span / 1000)} seconds`);
+  show("span", `The cluster in the last ${period(span / 1000)}`);
   /** @type {(title: string, field: string, format: (value: number) => string) => Element} */
   const chart = (title, field, format) => {
     const peak = Math.max(...samples.map((sample) => sample[field]));
     const points = samples.map((it) => [100 - (100 * (last.uptime_ms - it.uptime_ms)) / span, 100 - (100 * it[field]) / (peak || 1)]);
     const line = element("polyline", { points: points.join(" ") });
-    const caption = element("figcaption", {}, `${title}; peak ${format(peak)}`);
+    const caption = element("figcaption", {}, `${title}; peak ${format(Math.max(peak, latest[field]))}`);
     const drawing = element("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" }, line);
-    return element("figure", {}, element("strong", {}, format(last[field])), caption, drawing);
+    return element("figure", {}, element("strong", {}, format(latest[field])), caption, drawing);
   };
   show(
     "charts",
     chart("commands/s", "commands_per_second", whole),
     chart("errors/s", "errors_per_second", whole),
     chart("p99 latency", "p99_micros", duration),
-    chart("memory", "memory_bytes", size),
+    chart("fullest node", "memory_bytes", size),
   );
 }
 
 /** @param {Page} page */
-function showUsersText({ groups, slow_commands }) {
-  /** @type {(command: string) => string} */
-  const withheld = (command) => `This user lacks +${command}, or the node can't confirm its users.`;
+function showActivities({ activities, status: { readers = [] } }) {
+  const archives = readers.flatMap(({ name, place, age_ms, lost, failure }) => {
+    if (place === null) return [];
+    const age = age_ms === null ? "has no moment that can be restored" : `can restore the data of ${period(age_ms / 1000)} ago`;
+    return `the archive "${name}" ${age}${lost ? "; it has lost changes" : ""}${failure ? `; ${failure}` : ""}`;
+  });
+  const builds = activities.length > 0 ? activities : ["no index is being built, and no import runs"];
+  show("activities", ...items([...builds, ...(archives.length > 0 ? archives : ["the cluster has no archive"])]));
+}
+
+/** A table whose names lie on bars. It is left out without rows. @type {(heads: string[], rows: [number, ...Child[]][]) => Element[]} */
+const ranking = (heads, rows) => {
+  if (rows.length === 0) return [];
+  const made = table(heads, rows.map(([, ...cells]) => cells));
+  made.querySelectorAll("tr").forEach((line, at) => line.style.setProperty("--share", `${at && rows[at - 1][0]}%`));
+  return [element("div", { class: "table" }, made)];
+};
+
+/** A row's name, and behind it what else is known. @type {(title: string, row: Partial<Load & Size>) => Element} */
+const label = (title, { name = "", database, client, text, type }) => {
+  const shown = title !== "prefix" ? name : name ? `${name}*` : "(keys without a prefix)";
+  const details = [client?.name, client?.user, client && `id ${client.id}`, type, database && `db ${database}`, text];
+  return element("code", {}, shown, " ", element("small", {}, details.filter(Boolean).join(", ")));
+};
+
+/** @param {Top} top */
+function showLoad({ keys, prefixes, clients, hosts, users, commands, scripts, silent_nodes, seconds }) {
+  const silent = silent_nodes.length > 0 ? `, without the clients of node ${silent_nodes.join(", ")}` : "";
+  show("load-note", seconds > 0 ? `in the last seconds${silent}` : "is being measured");
+  const lists = { key: keys, prefix: prefixes, client: clients, script: scripts, command: commands, user: users, host: hosts };
+  const tables = Object.entries(lists).flatMap(([title, rows]) =>
+    ranking(
+      [title, "load", "calls/s", "bytes/s"],
+      rows.map((it) => [it.percent, label(title, it), `${it.percent.toFixed(1)} %`, whole(it.calls_per_second), size(it.bytes_per_second)]),
+    ),
+  );
+  show("load", ...(tables.length > 0 || seconds === 0 ? tables : ["No commands."]));
+}
+
+/** @param {Memory} memory */
+function showMemory({ prefixes, largest_keys, types, indexes, keys, bytes, age_seconds, missing_shards }) {
+  const total = `of one copy: ${whole(keys)} keys in ${size(bytes)}, counted ${period(age_seconds)} ago`;
+  show("memory-note", missing_shards.length > 0 ? `is being counted in shard ${missing_shards.join(", ")}` : total);
+  const lists = { prefix: prefixes, "largest key": largest_keys, type: types, index: indexes };
+  const tables = Object.entries(lists).flatMap(([title, rows]) =>
+    ranking(
+      [title, "memory", { "largest key": "length", index: "" }[title] ?? "keys"],
+      rows.map((it) => [(100 * it.bytes) / bytes, label(title, it), size(it.bytes), title === "index" ? "" : whole(it.keys ?? it.length ?? 0)]),
+    ),
+  );
+  show("memory", ...tables);
+}
+
+/** @param {Page} page */
+function showUsersText({ groups, slow_commands, top }) {
   const groupRows = groups?.map((it) => [element("code", {}, it.name), shardLabel(it.shard), element("code", {}, it.members.join("\n"))]);
   const slowRows = slow_commands?.map((it) => [
     new Date(it.unix_seconds * 1000).toLocaleTimeString(),
     duration(it.micros),
+    String(it.node),
+    element("code", {}, it.client, " ", element("small", {}, it.user && `user=${it.user}`)),
     element("code", {}, it.command),
   ]);
   show("groups", groupRows ? table(["group", "shard", "pins and keys"], groupRows) : withheld("flotilla|sharding"));
-  show("slow", slowRows ? table(["at", "took", "command"], slowRows) : withheld("slowlog|get"));
+  show("slow", slowRows ? table(["at", "took", "node", "client", "command"], slowRows) : withheld("slowlog|get"));
+  if (top) {
+    showLoad(top);
+    showMemory(top.memory);
+    return;
+  }
+  for (const id of ["load", "memory"]) {
+    show(`${id}-note`);
+    show(id, withheld("flotilla|top"));
+  }
 }
 
 async function refresh() {
+  // The nodes measure their load only while a page asks.
+  if (document.hidden) return void setTimeout(refresh, 1000);
   try {
     // Without the credentials that the page's own address may hold.
     const response = await fetch(`${location.origin}${location.pathname}page.json`, { signal: AbortSignal.timeout(5000) });
@@ -225,7 +308,8 @@ async function refresh() {
     showRing(page);
     showNodes(page.status);
     showShards(page.status);
-    showCharts(page.samples);
+    showCharts(page);
+    showActivities(page);
     showUsersText(page);
   } catch (error) {
     showVerdict("silent", "This node gives no status", "The figures below are old. Open the page of another node.", [String(error)]);

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use flotilla_kv::metadata::client_control::CONTROLS_KEPT;
 use flotilla_node::PortKind;
+use flotilla_node::top::Top;
 use flotilla_resp::Value;
+use flotilla_shard::sharding::from_json;
 use flotilla_shard::{META, ShardId};
 
 use super::{world_of_one_shard, world_of_three_shards};
@@ -331,5 +333,45 @@ fn change_of_users_still_waits_for_a_hung_node_after_a_control_command() -> Resu
     let began = world.now();
     ask_in_time(world, operator, &["ACL", "SETUSER", "guest"])?;
     assert!(world.now() > began + SECOND, "the hung node still has its lease");
+    Ok(())
+}
+
+#[test]
+fn reports_of_load_cover_all_nodes_that_answer() -> Result<(), String> {
+    const TOP: &[&str] = &["FLOTILLA", "TOP"];
+    let top_in = |reply: Value| from_json::<Top>(reply.as_bytes().expect("a report"));
+    let world = &mut world_of_three_shards()?;
+    let clients = clients_of_all(world)?;
+    let (operator, _) = clients[0];
+    ask(world, operator, TOP)?;
+    ask(world, operator, &["HOTKEYS", "START", "METRICS", "1", "NET", "COUNT", "1"])?;
+    for (client, id) in &clients {
+        for number in 0..10 {
+            let own = format!("own:{id}:{}", number / 2);
+            client.ask(world, &[&["SET", &own, "12"], &["GET", "shared"]])?;
+        }
+    }
+    world.run_for(SECOND * 3 / 2)?;
+    for (client, _) in &clients {
+        let top = top_in(ask(world, *client, TOP)?).expect("JSON");
+        assert_eq!((top.nodes.len(), top.clients.len()), (3, 3), "{top:?}");
+        assert_eq!((top.keys[0].name.as_str(), top.memory.keys), ("shared", 15), "{top:?}");
+        let hot_keys = ask(world, *client, &["HOTKEYS", "GET"])?;
+        let ranking = elements(&elements(&hot_keys)[0]).last().map(elements);
+        assert_eq!(ranking, Some(&[Value::Bulk("shared".into()), Value::Integer(30 * 28)][..]));
+        let sizes = texts([&ask(world, *client, &["INFO", "keysizes"])?]).concat();
+        assert!(sizes.contains("db0_distrib_strings_sizes:2=15\r"), "{sizes}");
+    }
+
+    hang(world, 2, 20 * SECOND);
+    let top = top_in(ask_in_time(world, operator, TOP)?).expect("JSON");
+    assert_eq!((top.nodes, top.silent_nodes), (vec![1, 2], vec![3]));
+    // The new leader of the hung node's shard counts its keys.
+    for _ in 0..5 {
+        world.run_for(SECOND)?;
+        ask(world, operator, TOP)?;
+    }
+    let Top { memory, .. } = top_in(ask(world, operator, TOP)?).expect("JSON");
+    assert_eq!((memory.keys, memory.missing_shards), (15, vec![]));
     Ok(())
 }

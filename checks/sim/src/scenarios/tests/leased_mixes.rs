@@ -141,3 +141,15 @@ fn reads_stay_local_in_a_full_cache_and_keep_their_keys_there() -> Result<(), St
     }
     Ok(())
 }
+
+#[test]
+fn object_freq_counts_reads_by_lease() -> Result<(), String> {
+    let mut mix = Mix::new()?;
+    mix.reader.ask(&mut mix.world, &[READS[0]; 1_000])?;
+    assert_eq!(mix.leased_reads(), 1_000);
+    mix.world.run_for(500 * MILLI)?;
+    let frequency = mix.writer.ask(&mut mix.world, &[&["OBJECT", "FREQ", "page"]])?;
+    // Redis gives 19.
+    assert!(matches!(frequency[..], [Value::Integer(17..=21)]), "{frequency:?}");
+    Ok(())
+}

@@ -10,6 +10,7 @@ use crate::family::LOCKS;
 use crate::features::Features;
 use crate::scenarios::conversation::Conversation;
 use crate::scenarios::costs::quiet_world_of;
+use crate::scenarios::primaries::{elements, texts};
 use crate::scenarios::steps::join_one;
 use crate::wait::{await_balance, await_leader};
 use crate::world::World;
@@ -174,6 +175,29 @@ fn heavy_reads_of_closed_clients_stop() -> Result<(), String> {
             scene.world.run_for(QUEUED as u64 * QUEUED_JOB)?;
             let run = scene.slow_jobs() - before;
             assert!(run <= 2 * jobs, "{command:?} at {at}: {run} jobs");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn slow_log_has_heavy_commands_and_none_that_wait() -> Result<(), String> {
+    const WRITE: &[&str] = &["SUNIONSTORE", "copy", "set"];
+    const SCRIPT: &[&str] = &["EVAL", "for i = 1, 2e6 do end", "1", "set"];
+    let mut scene = Scene::new()?;
+    scene.set_job_duration(QUEUED_JOB);
+    for at in scene.machines {
+        let operator = Conversation::open(&mut scene.world, at)?;
+        for command in [READ, SEARCH, WRITE, SCRIPT] {
+            operator.ask(&mut scene.world, &[&["SLOWLOG", "RESET"]])?;
+            let mut clients = scene.send_from_many(at, 1, command)?;
+            clients.extend(scene.send_from_many(at, 3, &["INCR", "short"])?);
+            for client in clients {
+                client.replies(&mut scene.world)?;
+            }
+            let log = operator.ask(&mut scene.world, &[&["SLOWLOG", "GET"]])?;
+            let [entry] = elements(&log[0]) else { panic!("{command:?} at {at}: {log:?}") };
+            assert_eq!(texts(elements(&elements(entry)[3])), command, "at {at}");
         }
     }
     Ok(())

@@ -123,7 +123,6 @@ fn is_documented(grant: &str, start: &Start, log_of_redis: &str, log: &str) -> b
     let ignored = log.lines().find_map(|line| line.split_once("every write is synced: "));
     ignored.unwrap_or_default().1.split(", ").any(|name| match name {
         "" => false,
-        "acl-pubsub-default" => log_of_redis.contains("'allchannels' flag"),
         _ => log_of_redis
             .to_ascii_lowercase()
             .lines()

@@ -47,7 +47,7 @@ fn single_node_refuses_writes_that_need_a_replica() {
         &mut wire,
         &[
             ("SET k v", "NOREPLICAS"),
-            ("EVAL redis.call('del','k') 0", "READONLY Not enough good replicas"),
+            ("EVAL redis.call('del','k') 0", "NOREPLICAS Not enough good replicas"),
             ("EXISTS k", "0"),
             ("SLAVEOF no one", "OK"),
             ("REPLICAOF 127.0.0.1 1", "ERR a node is never a replica"),

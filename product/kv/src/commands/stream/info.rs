@@ -15,6 +15,7 @@ use super::trimming::BLOCK;
 use super::{NO_SUCH_KEY, count_of};
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, ReadCall, check_work, memory};
+use crate::level::Gate;
 use crate::parse::until_nul;
 use crate::values::stream::{Consumer, Entries, Group, Idempotence, ReadCounter, StreamId};
 use flotilla_resp::encode;
@@ -27,7 +28,10 @@ pub(crate) fn stream(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     let stream = call.stream(call.arg(2))?.ok_or(NO_SUCH_KEY)?;
     let count = full_count(call)?;
     let entries = stream.entries();
-    let of_producers = stream.idempotence().map(|it| producer_fields(it, id_time_ms(call)));
+    let has_all_fields = Gate::AllStreamFields.is_open(call.level());
+    let unused = has_all_fields.then(Idempotence::default);
+    let producers = stream.idempotence().or(unused.as_ref());
+    let of_producers = producers.map(|it| producer_fields(it, id_time_ms(call)));
     let more = of_producers.map_or(0, |fields| fields.len());
     // After the 7 fields of the head come `entries` and `groups` with `FULL`, or else `groups`,
     // `first-entry` and `last-entry`.
@@ -57,10 +61,11 @@ pub(crate) fn stream(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     let reads = ReadCounter::of(entries, call.level());
     list(stream.groups(), out, |(name, group), out| {
         let released = group.released_len();
-        encode::map_header(out, 7 + usize::from(released > 0));
+        let shows_released = has_all_fields || released > 0;
+        encode::map_header(out, 7 + usize::from(shows_released));
         write_group(name, group, reads, out);
         integer_field("pel-count", group.pending_len() as i64, out);
-        if released > 0 {
+        if shows_released {
             integer_field("nacked-count", released as i64, out);
         }
         encode::bulk(out, "pending");
@@ -104,8 +109,7 @@ fn full_count(call: &ReadCall<'_>) -> Result<Option<usize>, Failure> {
     }
 }
 
-/// The fields about idempotent producers. Other streams omit these fields, since clients that are
-/// older than the feature may reject them.
+/// The fields about idempotent producers.
 fn producer_fields(state: &Idempotence, now_ms: u64) -> [(&'static str, u64); 6] {
     let [producers, records] = state.tracked(now_ms);
     [

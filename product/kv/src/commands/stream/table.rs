@@ -186,9 +186,7 @@ const INFO_COMMANDS: &[Spec] = &[
         arity: -3,
         summary: "Describes a stream.",
         syntax: "key [FULL [COUNT count]]",
-        difference: "The radix tree statistics are what Redis would report for short entries. The \
-                     fields about idempotent producers appear only once the stream has used them, \
-                     and `nacked-count` only if it is not 0.",
+        difference: "The radix tree statistics are what Redis would report for short entries.",
         run: Run::Read(info::stream),
         ..INFO
     },

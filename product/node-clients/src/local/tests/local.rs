@@ -194,7 +194,7 @@ fn client_list_is_a_line_per_client_by_id() {
     );
     assert!(lines[0].contains(" oll=1 ") && lines[0].contains(" cmd=get "), "{list}");
     assert!(lines[1].starts_with("id=5 ") && lines[1].contains(" cmd=client|list "), "{list}");
-    assert!(lines[1].contains(" multi=-1 qbuf=26 ") && lines[1].contains(" multi-mem=0 rbs="));
+    assert!(lines[1].contains(" watch=0 qbuf=26 ") && lines[1].contains(" multi-mem=0 rbs="));
     assert!(lines[2].starts_with("id=9 ") && lines[2].contains(" idle=65 "), "{list}");
     assert!(lines[2].contains(" cmd=NULL user=default redir=-1 resp=2 lib-name= lib-ver="));
 
@@ -338,7 +338,7 @@ fn info_has_redis_sections() {
         "# Persistence\r\nloading:0\r\nasync_loading:0\r\nrdb_changes_since_last_save:0\r\n\
          rdb_bgsave_in_progress:0\r\nrdb_last_save_time:0\r\n\
          rdb_last_bgsave_status:ok\r\nrdb_saves:0\r\n\
-         aof_enabled:1\r\naof_rewrite_in_progress:0\r\n\
+         aof_enabled:1\r\naof_rewrite_in_progress:0\r\naof_last_bgrewrite_status:ok\r\n\
          aof_last_write_status:ok\r\ndisk_full:no\r\ndurable:yes\r\n\r\n\
          # Keyspace\r\ndb0:keys=11,expires=2,avg_ttl=0\r\n",
     );
@@ -363,11 +363,13 @@ fn info_has_redis_sections() {
     text_in_both(
         PortKind::Cluster,
         "INFO replication memory stats clients",
-        "# Clients\r\nconnected_clients:3\r\nblocked_clients:0\r\ntracking_clients:0\r\n\
-         sentinel_clients:0\r\n\
+        "# Clients\r\nconnected_clients:3\r\nmaxclients:10000\r\nblocked_clients:0\r\n\
+         tracking_clients:0\r\nsentinel_clients:0\r\n\
          pubsub_clients:0\r\nwatching_clients:0\r\ntotal_watched_keys:0\r\n\r\n\
          # Memory\r\nused_memory:110\r\nused_memory_human:110B\r\nused_memory_rss:3145728\r\n\
          used_memory_rss_human:3.00M\r\nmem_fragmentation_ratio:28597.53\r\n\
+         mem_fragmentation_bytes:3145618\r\n\
+         total_system_memory:8589934592\r\ntotal_system_memory_human:8.00G\r\n\
          used_memory_peak:110\r\nused_memory_peak_human:110B\r\nused_memory_dataset:110\r\n\
          number_of_cached_scripts:0\r\nnumber_of_functions:0\r\nnumber_of_libraries:0\r\n\
          maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n\
@@ -376,15 +378,21 @@ fn info_has_redis_sections() {
          # Stats\r\ntotal_connections_received:9\r\ntotal_commands_processed:12\r\n\
          instantaneous_ops_per_sec:2\r\ntotal_net_input_bytes:3000\r\n\
          total_net_output_bytes:4000\r\ninstantaneous_input_kbps:0.50\r\n\
-         instantaneous_output_kbps:1.00\r\ntotal_error_replies:0\r\n\
+         instantaneous_output_kbps:1.00\r\nrejected_connections:0\r\ntotal_error_replies:0\r\n\
          leased_reads:0\r\n\
-         keyspace_hits:14\r\nkeyspace_misses:4\r\nexpired_keys:6\r\nevicted_keys:0\r\n\
+         keyspace_hits:14\r\nkeyspace_misses:4\r\n\
+         expired_subkeys:2\r\nexpired_keys:6\r\nevicted_keys:0\r\n\
          latest_fork_usec:0\r\ntotal_forks:0\r\npubsub_channels:2\r\npubsub_patterns:1\r\n\
          pubsubshard_channels:0\r\ntracking_total_keys:0\r\ntracking_total_items:0\r\n\
          tracking_total_prefixes:0\r\ntracking_invalidations:0\r\ntracking_losses:0\r\n\
          io_threaded_reads_processed:5\r\nio_threaded_writes_processed:6\r\n\
          sentinel_switches:0\r\n\
-         longest_turn_usec:900\r\nlongest_turn_lately_usec:80\r\n\r\n\
+         longest_turn_usec:900\r\nlongest_turn_lately_usec:80\r\n\
+         evicted_clients:0\r\nclient_output_buffer_limit_disconnections:0\r\n\
+         slowlog_commands_count:0\r\nslowlog_commands_time_ms_max:0.00\r\n\
+         slowlog_commands_time_ms_sum:0.00\r\nacl_access_denied_auth:0\r\n\
+         acl_access_denied_cmd:0\r\nacl_access_denied_key:0\r\nacl_access_denied_channel:0\r\n\
+         acl_access_denied_tls_cert:0\r\n\r\n\
          # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
          master_failover_state:no-failover\r\n\
          master_replid:00112233445566778899aabbccddeeff00000000\r\nmaster_repl_offset:50\r\n\

@@ -20,9 +20,9 @@ use super::{View, answer};
 use crate::connection::{Census, Client, Connected, Next};
 use crate::redis_replicas::RedisReplicaStatus;
 use crate::settings::Settings;
+use crate::stats::Stats;
 use crate::stats::activity::Traffic;
 use crate::stats::command_counts::{CommandCount, CommandCounts};
-use crate::stats::timing::Timing;
 use crate::status::{NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
 
 /// A mock node.
@@ -37,7 +37,7 @@ struct World {
     status: Status,
     others: Vec<Client>,
     keys: BTreeMap<u16, u64>,
-    timing: Timing,
+    stats: Stats,
 }
 
 impl View for World {
@@ -185,8 +185,8 @@ impl View for World {
         flotilla_resp::encode::array_header(out, 0);
     }
 
-    fn timing(&self) -> &Timing {
-        &self.timing
+    fn stats(&self) -> &Stats {
+        &self.stats
     }
 
     fn process(&self) -> Process {
@@ -195,6 +195,9 @@ impl View for World {
             user_micros: 3_000_040,
             system_micros: 1_500_000,
             resident_bytes: 3 << 20,
+            system_memory_bytes: 8 << 30,
+            clients_max: 10_000,
+            rejected_connections: 4,
             io: crate::status::IoActivity { is_active: true, reads: 5, writes: 6 },
         }
     }
@@ -236,7 +239,7 @@ fn world() -> World {
     let keys = BTreeMap::from([(9546, 2)]);
     let (level, options) = (FEATURE_LEVEL, Options::default());
     let settings = Settings::default();
-    let timing = Timing::new(&settings);
+    let stats = Stats::new(&settings);
     World {
         now,
         level,
@@ -248,7 +251,7 @@ fn world() -> World {
         status,
         others: Vec::new(),
         keys,
-        timing,
+        stats,
     }
 }
 
@@ -298,6 +301,7 @@ fn replica(shard: u32, role: &str, applied: u64, keys: u64) -> ReplicaStatus {
         lookups: 9,
         found: 7,
         expired: 3,
+        expired_fields: 1,
         evicted: 0,
         lag: if role == "leader" { vec![(2, 0), (3, 1)] } else { Vec::new() },
         survivable_losses: (role == "leader").then_some(1),

@@ -5,8 +5,10 @@
 //! the same latency. Such commands with the same name form one group, which costs a few
 //! instructions per command. The groups' statistics are computed at the end of the turn.
 //!
-//! So the slow log gets one entry for each slow group, with the group's first command as its
-//! *example*. The node calls [`Timing::note`] for each reply, and [`Timing::end_turn`] when the
+//! The slow log has a command's own work, without its waits for a quorum or for other commands.
+//! Long work runs in a job, whose time arrives in [`Timing::note_job`]. Any other command gets an
+//! equal share of the turn of its reply. A group has one entry, with its first command as the
+//! *example*. The node calls `Stats::note_reply` for each reply, and [`Timing::end_turn`] when the
 //! driver reports the turn's duration.
 
 mod distribution;
@@ -18,13 +20,14 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Flag, Route, Spec};
 use flotilla_node_base::Durations;
 use flotilla_node_base::event::{ConnId, Now};
+use flotilla_node_io::transport::codec::ClientNames;
 use flotilla_raft::Time;
 
 use crate::settings::Settings;
 
 pub(crate) use distribution::Distribution;
 pub(crate) use shown::{line_of, redacted_args, shortened};
-pub(crate) use slow_log::SlowLog;
+pub(crate) use slow_log::{SlowLog, SlowWork};
 pub(crate) use spikes::{Sample, Series, Spikes};
 
 /// The search for a matching group covers this many of the latest groups.
@@ -32,6 +35,10 @@ const GROUP_SEARCH_MAX: usize = 8;
 /// The most groups kept until the driver reports the end of the turn. The commands of more groups
 /// are not timed.
 const GROUPS_MAX: usize = 4_096;
+
+/// A shard leaves longer work to a job. So in a longer turn, a shard's command or a fast one has
+/// waited for something else, such as a processor.
+const INLINE_MICROS_MAX: u64 = 5_000;
 
 /// The least interval between warnings about slow scripts, microseconds.
 const WARNING_INTERVAL_MICROS: u64 = 10_000_000;
@@ -66,6 +73,8 @@ pub struct Timing {
     at: usize,
     /// The groups of this turn.
     groups: Vec<Group>,
+    /// Whether the last group waits for its example.
+    lacks_example: bool,
     /// The latencies of each command, in the order of first use.
     histograms: Vec<(&'static Spec, Distribution)>,
     /// The latencies of all commands since the start; `CONFIG RESETSTAT` does not clear them.
@@ -75,7 +84,7 @@ pub struct Timing {
     pub(crate) spikes: Spikes,
     /// The setting `busy-reply-threshold`, microseconds; 0 for none.
     pub slow_script_micros: u64,
-    /// The longest latency of a script above that threshold, microseconds, with its command's name,
+    /// The longest time of a script above that threshold, microseconds, with its command's name,
     /// until the node has warned of it.
     slow_script: Option<(u64, &'static str)>,
     /// The time of the next such warning at the earliest.
@@ -124,34 +133,32 @@ impl Timing {
         let (micros, command) = self.slow_script.take()?;
         self.next_warning_at = now + WARNING_INTERVAL_MICROS;
         Some(format!(
-            "slow script: {} took {} ms from arrival to reply, more than busy-reply-threshold; \
-             see SLOWLOG GET",
+            "slow script: {} took {} ms, more than busy-reply-threshold; see SLOWLOG GET",
             command.to_ascii_uppercase(),
             micros / 1_000
         ))
     }
 
-    /// Clears the per-command histograms.
-    pub(crate) fn reset_histograms(&mut self) {
+    /// Clears the per-command histograms, and the totals of the slow log.
+    pub(crate) fn reset_totals(&mut self) {
         self.histograms.clear();
+        self.slow_log.totals = slow_log::Totals::default();
     }
 
-    /// Counts an answered command. Returns true for the first of a group; the caller then passes
-    /// the command's arguments to [`Timing::set_example`].
+    /// Counts an answered command if it belongs to the current group, and returns whether it does.
     #[inline]
-    #[must_use = "the first command of a group must be stored as its example"]
-    pub(crate) fn note(&mut self, timed_command: TimedCommand) -> bool {
-        if timed_command.is_same_group(self.current) {
+    pub(super) fn extends_group(&mut self, timed_command: TimedCommand) -> bool {
+        let extends = timed_command.is_same_group(self.current);
+        if extends {
             self.count += 1;
-            return false;
         }
-        self.begin_group(timed_command)
+        extends
     }
 
     /// Makes a command's group the current one: a recent group of this turn, or a new one. Returns
-    /// whether the group is new.
-    #[inline(never)]
-    fn begin_group(&mut self, timed_command: TimedCommand) -> bool {
+    /// whether the group is new; the caller then passes the command to [`Timing::set_example`].
+    pub(super) fn begin_group(&mut self, timed_command: TimedCommand) -> bool {
+        self.lacks_example = false;
         self.end_group();
         // Blocking commands are not timed, since they wait for other clients.
         let Some(spec) = timed_command.spec.filter(|spec| !spec.has(Flag::Blocking)) else {
@@ -170,11 +177,12 @@ impl Timing {
         if known.is_none() {
             self.groups.push(Group { spec, since: timed_command.since, count: 0, example: None });
         }
-        known.is_none()
+        self.lacks_example = known.is_none();
+        self.lacks_example
     }
 
     /// Adds the pending count to the current group, and leaves no group current.
-    fn end_group(&mut self) {
+    pub(super) fn end_group(&mut self) {
         if let Some(group) = self.groups.get_mut(self.at) {
             group.count += self.count;
         }
@@ -182,8 +190,7 @@ impl Timing {
         self.count = 0;
     }
 
-    /// Stores the arguments and the client of the command for which [`Timing::note`] has just
-    /// returned true. That command's group is the last one.
+    /// Stores the arguments and the client of the last answered command, if that has begun a group.
     pub(crate) fn set_example(&mut self, conn: ConnId, args: ArgsBuf) {
         self.store_example(Example { conn, args, is_short: false });
     }
@@ -194,37 +201,51 @@ impl Timing {
     }
 
     fn store_example(&mut self, example: Example) {
-        if let Some(group) = self.groups.last_mut() {
+        if let Some(group) = self.groups.last_mut().filter(|_| self.lacks_example) {
             group.example = Some(example);
         }
     }
 
-    /// Records the latencies of the turn that began at `now` and took `micros`. `client_of` returns
-    /// a client's address and name. Passes the stored arguments to `recycle`.
+    /// Records the time that a job has worked for a command.
+    pub(crate) fn note_job(&mut self, now: Now, spec: &'static Spec, work: SlowWork) {
+        let is_slow = self.slow_script_micros > 0 && work.micros > self.slow_script_micros;
+        if is_slow && matches!(spec.route, Route::Script(_)) {
+            self.slow_script = self.slow_script.max(Some((work.micros, spec.name)));
+        }
+        if self.slow_log.reaches_threshold(work.micros) {
+            self.slow_log.add(now, work);
+        }
+    }
+
+    /// Records the latencies of the turn that began at `now` and took `micros`. Passes the stored
+    /// arguments to `recycle`. Unless all nodes report their jobs, the slow log has the latencies.
     pub(crate) fn end_turn(
         &mut self,
         now: Now,
-        micros: u64,
-        client_of: impl Fn(ConnId) -> Option<(String, Vec<u8>)>,
+        (micros, are_jobs_reported): (u64, bool),
+        client_of: impl Fn(ConnId) -> Option<ClientNames>,
         mut recycle: impl FnMut(ArgsBuf),
     ) {
         self.end_group();
         self.spikes.note_turn(now, micros);
         let end = now.time + micros;
         let mut groups = std::mem::take(&mut self.groups);
+        let replies: u64 = groups.iter().map(|group| group.count).sum();
         for Group { spec, since, count, example } in groups.drain(..) {
             let waited = end.since(since);
             self.histogram(spec).add(waited, count);
             self.all.record(waited, count);
             self.spikes.note_command(now, spec, waited);
-            let is_slow = self.slow_script_micros > 0 && waited > self.slow_script_micros;
-            if is_slow && matches!(spec.route, Route::Script(_)) {
-                self.slow_script = self.slow_script.max(Some((waited, spec.name)));
-            }
             let Some(Example { conn, args, is_short }) = example else { continue };
-            if self.slow_log.reaches_threshold(waited) {
-                let shown = if is_short { args.clone() } else { shortened(args.as_args()) };
-                self.slow_log.add(now, waited, shown, client_of(conn).unwrap_or_default());
+            let may_be_long = spec.is_of_node() && !spec.has(Flag::Fast);
+            let most = if may_be_long { u64::MAX } else { INLINE_MICROS_MAX };
+            let share = (micros / replies.max(1)).min(most);
+            let micros = if are_jobs_reported { share } else { waited };
+            if self.slow_log.reaches_threshold(micros) {
+                let args = if is_short { args.clone() } else { shortened(args.as_args()) };
+                let client = client_of(conn).unwrap_or_default();
+                let work = SlowWork { conn, since, micros, args, client, is_of_job: false };
+                self.slow_log.add(now, work);
             }
             recycle(args);
         }

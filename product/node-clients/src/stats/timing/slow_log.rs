@@ -1,42 +1,64 @@
 //! The log of slow commands, for `SLOWLOG`. The log is this node's own, and only in memory.
 //!
-//! `mod.rs` adds the entries at the end of each turn, with their passwords redacted already. A
-//! latency runs from a command's arrival to its reply, and so includes the wait for a quorum.
+//! `mod.rs` adds the entries, with their passwords redacted already, and says which time counts.
 //!
 //! Invariant: `bytes` is the sum over `entries`, and both limits hold after each change.
 
 use std::collections::VecDeque;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_node_base::event::Now;
+use flotilla_node_base::event::{ConnId, Now};
+use flotilla_node_io::transport::codec::{ClientNames, SlowCommand};
+use flotilla_raft::Time;
 
 use crate::settings::Settings;
 
 /// Beyond this total size the oldest entries are dropped, whatever `slowlog-max-len` allows.
 const BYTES_MAX: usize = 16 << 20;
+/// A job's entry is found again among this many of the newest ones.
+const SEARCHED_MAX: usize = 16;
+
+/// The work for one command.
+#[derive(Debug)]
+pub(crate) struct SlowWork {
+    /// The command's connection, and its arrival.
+    pub(crate) conn: ConnId,
+    pub(crate) since: Time,
+    pub(crate) micros: u64,
+    /// Name and arguments, shortened.
+    pub(crate) args: ArgsBuf,
+    /// Empty if the client has disconnected.
+    pub(crate) client: ClientNames,
+    /// Whether a job has done the work. More jobs and the reply may follow.
+    pub(crate) is_of_job: bool,
+}
 
 /// An entry of the slow log.
 #[derive(Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The entry's number, from 0.
     pub(crate) id: u64,
-    /// The time of the reply, seconds since 1970.
-    pub unix_seconds: u64,
-    /// The command's latency, microseconds.
-    pub micros: u64,
-    /// Name and arguments, shortened.
-    pub args: ArgsBuf,
-    /// The client's address and name; empty if the client has disconnected.
-    pub(crate) client: (String, Vec<u8>),
+    /// The end of the work, seconds since 1970.
+    pub(crate) unix_seconds: u64,
+    pub(crate) work: SlowWork,
 }
 
 impl Entry {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.args.capacity() + self.client.0.len() + self.client.1.len()
+        let ClientNames { address, name, user } = &self.work.client;
+        size_of::<Self>() + self.work.args.capacity() + address.len() + name.len() + user.len()
     }
 }
 
-/// The latest commands that reached the latency threshold.
+/// The sums over all entries since the start or `CONFIG RESETSTAT`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) count: u64,
+    pub(crate) micros: u64,
+    pub(crate) micros_max: u64,
+}
+
+/// The latest commands that reached the threshold.
 #[derive(Debug, Default)]
 pub struct SlowLog {
     /// The newest first.
@@ -44,10 +66,11 @@ pub struct SlowLog {
     bytes: usize,
     /// The number of the next entry. A reset keeps it, as in Redis.
     next_id: u64,
-    /// The latency threshold, microseconds; `None` disables the log.
+    /// The threshold, microseconds; `None` disables the log.
     threshold_micros: Option<u64>,
     /// The setting `slowlog-max-len`.
     max_len: usize,
+    pub(crate) totals: Totals,
 }
 
 impl SlowLog {
@@ -59,15 +82,29 @@ impl SlowLog {
         self.drop_oldest();
     }
 
-    /// Whether a command with this latency is logged.
+    /// Whether a command with this time is logged.
     pub(super) fn reaches_threshold(&self, micros: u64) -> bool {
         self.threshold_micros.is_some_and(|least| micros >= least)
     }
 
-    /// Adds an entry.
-    pub(super) fn add(&mut self, now: Now, micros: u64, args: ArgsBuf, client: (String, Vec<u8>)) {
-        let entry =
-            Entry { id: self.next_id, unix_seconds: now.wall_ms / 1_000, micros, args, client };
+    /// Adds an entry. A command with several jobs keeps one entry, with the longest time.
+    pub(super) fn add(&mut self, now: Now, work: SlowWork) {
+        let is_same = |known: &&mut SlowWork| {
+            known.is_of_job
+                && (known.conn, known.since) == (work.conn, work.since)
+                && known.args.as_args().iter().eq(work.args.as_args().iter())
+        };
+        self.totals.micros_max = self.totals.micros_max.max(work.micros);
+        let mut newest = self.entries.iter_mut().take(SEARCHED_MAX).map(|entry| &mut entry.work);
+        if let Some(known) = newest.find(is_same) {
+            self.totals.micros += work.micros.saturating_sub(known.micros);
+            known.micros = known.micros.max(work.micros);
+            known.is_of_job = work.is_of_job;
+            return;
+        }
+        self.totals.count += 1;
+        self.totals.micros += work.micros;
+        let entry = Entry { id: self.next_id, unix_seconds: now.wall_ms / 1_000, work };
         self.next_id += 1;
         self.bytes += entry.bytes();
         self.entries.push_front(entry);
@@ -88,7 +125,18 @@ impl SlowLog {
     }
 
     /// The entries, the newest first.
-    pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
+    pub(crate) fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
+    }
+
+    /// The newest entries, for another node.
+    pub(crate) fn newest(&self, count: usize) -> Vec<SlowCommand> {
+        let copy = |Entry { unix_seconds, work, .. }: &Entry| SlowCommand {
+            unix_seconds: *unix_seconds,
+            micros: work.micros,
+            words: work.args.as_args().iter().map(<[u8]>::to_vec).collect(),
+            client: work.client.clone(),
+        };
+        self.entries.iter().take(count).map(copy).collect()
     }
 }

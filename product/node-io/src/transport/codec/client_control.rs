@@ -4,6 +4,8 @@
 use flotilla_shard::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::{NodeReport, Rates};
+
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientsMessage {
@@ -17,6 +19,8 @@ pub enum ClientsMessage {
     Lines(MonitorLines),
     /// The sender has no monitor left of those that have registered up to this position.
     NoMonitors(u64),
+    /// The traffic of the sender's clients, for the graphs of the status page.
+    Rates(Rates),
 }
 
 /// Names one request for ever.
@@ -59,6 +63,9 @@ pub struct FoundClients {
     pub count: u64,
     /// The id and the line of each listed client.
     pub lines: Vec<(u64, String)>,
+    /// The nodes' reports of their load.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reports: Vec<NodeReport>,
 }
 
 /// A node's view of `CLIENT PAUSE` for the whole cluster.

@@ -29,7 +29,9 @@
 //! | `PauseCommits` | `node-coordinator/cut/pause.rs` |
 //! | `Abandoned` | `node/long_work.rs` |
 //! | `CursorQuestion`, `CursorAnswer` | `node-clients/cursors.rs` |
-//! | `Clients` | `node-clients/client_control.rs` |
+//! | `Clients` | `node-clients`: `client_control.rs`, `load.rs` |
+//! | `JobTime` | `node/offload.rs` |
+//! | `KeySamples` | `node-clients/stats/key_samples.rs` |
 //!
 //! `Lease`, `Probe`, `Echo` and `Vitals` travel in a binary form instead
 //! ([`super::pulse`]), since even idle nodes send them all the time. From a node that is no member,
@@ -48,7 +50,7 @@ use flotilla_shard::sharding::Group;
 use flotilla_shard::{Applicant, ClusterMap, NodeId, ShardFacts, ShardId, Site};
 use serde::{Deserialize, Serialize};
 
-use super::{ClientsMessage, LinkError};
+use super::{ClientsMessage, JobTime, LinkError};
 
 /// One message. The numbers such as P37 name sections of `docs/internals/protocols.md`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +89,11 @@ pub enum Control {
     CursorAnswer(u64, CursorAnswer),
     /// A step of `CLIENT KILL`, `MONITOR` or another command for the clients of all nodes.
     Clients(ClientsMessage),
+    /// A job of the sender has worked for a request of the receiver.
+    JobTime(JobTime),
+    /// For `OBJECT FREQ` at the shard's leader: the hashes of keys whose uses the leader does not
+    /// see, each with its number of samples.
+    KeySamples(ShardId, Vec<(u64, u32)>),
     /// A long value is on its way, and may block each node's event loop for this many microseconds.
     /// Meanwhile the receiver counts silent peers as alive.
     LongTurns(u64),

@@ -44,6 +44,7 @@ mod describe;
 mod founding;
 pub mod frame;
 mod hello;
+mod load_reports;
 mod map_update;
 mod messages;
 mod packet;
@@ -77,6 +78,10 @@ pub(crate) use frame::{FrameReader, MAX_BODY, MAX_PACKET};
 pub use hello::{
     COMMON_ADDRESSES_MIN, DiskPosition, FORMAT, Hello, KnownDisk, Levels, OLDEST_FORMAT, Purpose,
     SEEDS_FORMAT, Seeds,
+};
+pub use load_reports::{
+    Amount, ClientNames, HotKeysOptions, HotKeysReport, JobTime, KeySizes, LoadReport,
+    MemoryByName, NodeReport, Rates, RequestNumber, Row, SizeBucket, SlowCommand, TopReport,
 };
 pub use map_update::MapUpdate;
 pub use messages::{

@@ -76,8 +76,15 @@ fn a_script_beyond_the_time_limit_is_logged() {
         let mut host = host();
         host.may_warn = true;
         answers(&mut host, &format!("CONFIG SET lua-time-limit {limit_ms}\nCLIENT PAUSE 100"));
+        // This script only waits.
         answers(&mut host, "EVAL \"return 1\" 1 k");
         host.wait(200_000);
+        assert_eq!(host.warnings, [""; 0]);
+        host.holds_jobs = true;
+        answers(&mut host, "EVAL \"for i = 1, 2e6 do end\" 1 k");
+        host.wait(200_000);
+        host.holds_jobs = false;
+        host.wait(20_000);
         let slow = host.warnings.iter().filter(|text| text.starts_with("slow script: EVAL took"));
         assert_eq!(slow.count(), warnings);
     }

@@ -254,14 +254,14 @@ fn a_restricted_script_runs_in_its_shard_in_one_entry() {
         }
         for call in ["'GET', 'secret'", "'APPEND', KEYS[1], 1", "'PUBLISH', 'other', 1"] {
             let reply = eval(&mut host, &format!("return redis.call({call})"), &["app:1"]);
-            assert!(reply.starts_with("-ERR The user executing the script can't "), "{reply}");
+            assert!(reply.starts_with("-ERR ACL failure in script: "), "{reply}");
         }
         host.ask_as(OTHER, "ACL LOG");
         let log = host.take_answer_of(OTHER);
         assert!(["secret", "append", "other"].iter().all(|it| log.contains(it)), "{log}");
         host.ask_as(OTHER, "ACL SETUSER ann -incr");
         let reply = eval(&mut host, "return redis.call('INCR', KEYS[1])", &["app:1"]);
-        assert!(reply.starts_with("-ERR The user executing the script can't run"), "{reply}");
+        assert!(reply.starts_with("-ERR ACL failure in script: User "), "{reply}");
     }
 }
 

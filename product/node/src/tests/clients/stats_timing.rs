@@ -72,9 +72,8 @@ fn commands_that_share_their_time_are_one_entry() {
     assert_eq!((count("GET"), count("PING")), (1, 1), "{found:?}");
 }
 
-/// A command that times out counts as slow too.
 #[test]
-fn a_timed_out_command_is_recorded_as_slow() {
+fn timed_out_command_is_latency_spike_without_slow_entry() {
     let mut host = Host::start(None, BTreeMap::new());
     answer(&mut host, "CONFIG SET latency-monitor-threshold 100");
     let me = host.node.facts.me;
@@ -85,7 +84,7 @@ fn a_timed_out_command_is_recorded_as_slow() {
     let request_timeout_ms = Options::default().request_timeout_ms;
     host.wait((request_timeout_ms + 100) * 1_000);
     assert!(host.take_answer().starts_with("-CLUSTERDOWN"));
-    assert_eq!(logged(&mut host), ["GET a"]);
+    assert_eq!(logged(&mut host), [""; 0]);
     let latest = answer(&mut host, "LATENCY LATEST");
     assert!(latest.starts_with("*1 *4 $12 fast-command :17000000"), "{latest}");
     let waited = latest.trim_end().rsplit(':').next().and_then(|millis| millis.parse().ok());
@@ -98,15 +97,16 @@ fn a_timed_out_command_is_recorded_as_slow() {
     assert_eq!(answer(&mut host, "LATENCY RESET x\nLATENCY RESET\nLATENCY LATEST"), ":0 :1 *0 ");
 }
 
-/// A command that makes its own turn long is logged, although it is answered in that turn.
+/// A command that makes its own turn long is logged, although it is answered in that turn. The
+/// other two can't have done so much work.
 #[test]
 fn the_turn_in_which_a_command_is_answered_counts() {
     let mut host = Host::start(None, BTreeMap::new());
     host.take_answer();
-    host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: b"PING\n" });
+    host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: b"INFO\nPING\nGET a\n" });
     let mut outputs = Vec::new();
     let write = host.node.end_turn(host.now, &mut outputs);
     host.node.note_turn(host.now, 70_000);
     host.carry_out_all(outputs, write);
-    assert_eq!(logged(&mut host), ["PING"]);
+    assert_eq!(logged(&mut host), ["INFO"]);
 }

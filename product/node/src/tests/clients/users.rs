@@ -55,9 +55,8 @@ fn change_of_a_user_reads_no_other_user() {
     assert!(work_of(&mut fixture, "ACL SETUSER ann +set") < 2 * among_few);
 }
 
-const NO_COMMAND: &str = "-NOPERM this user has no permissions to run the 'set' command\r\n";
-const NO_KEY: &str =
-    "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";
+const NO_COMMAND: &str = "-NOPERM User ann has no permissions to run the 'set' command\r\n";
+const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 const NO_AUTH: &str = "-NOAUTH Authentication required.\r\n";
 
 #[test]
@@ -202,7 +201,9 @@ fn a_subscriber_that_loses_a_channel_is_closed() {
     let mut fixture = Fixture::new();
     fixture.admin("ACL SETUSER ann on nopass allcommands &news &w*");
     fixture.ann("AUTH ann x");
-    assert!(fixture.ann("SUBSCRIBE sports").starts_with("-NOPERM this user has no permissions"));
+    assert!(
+        fixture.ann("SUBSCRIBE sports").starts_with("-NOPERM No permissions to access a channel")
+    );
     fixture.ann("PSUBSCRIBE w*");
     fixture.ann("SUBSCRIBE weather");
     fixture.admin("ACL SETUSER ann resetchannels &w*");
@@ -246,10 +247,10 @@ fn scripts_may_do_no_more_than_their_user() {
     };
     assert_eq!(ask(&["EVAL", "return redis.call('get', KEYS[1])", "1", "a"]), "$-1\r\n");
     let denied = ask(&["EVAL", "return redis.call('set', KEYS[1], 1)", "1", "a"]);
-    let reason = "The user executing the script can't run this command or subcommand";
+    let reason = "ACL failure in script: User ann has no permissions to run";
     assert!(denied.contains(reason), "{denied}");
     let denied = ask(&["EVAL", "return redis.call('get', 'b')", "0"]);
-    assert!(denied.contains("can't access at least one of the keys"), "{denied}");
+    assert!(denied.contains("ACL failure in script: No permissions to access a key"), "{denied}");
     let denied = ask(&["EVAL", "return redis.call('sort_ro', 'a', 'by', 'b*')", "0"]);
     assert!(denied.contains("BY option of SORT denied"), "{denied}");
     let may = "return {redis.acl_check_cmd('get', 'a') and 1, redis.acl_check_cmd('get', 'b')}";
