@@ -24,6 +24,8 @@ const INDEX_BYTES_MAX: u64 = 128 << 20;
 const INDEX_WORK_MAX: u64 = 20_000_000_000;
 /// A value from this size on has allocations of its own, which the allocator rounds up.
 const ROUNDED_FROM_BYTES: u64 = 256;
+/// Allocations of mixed sizes grow by this part on average.
+const ROUNDING_PART: u64 = 8;
 /// The unused part of the first nodes in a slot's index of expiries.
 const EXPIRY_INDEX_BYTES: u64 = 192;
 
@@ -89,8 +91,7 @@ impl Scale {
             (Replay::string_memory(&key.name, length, expires), rounding_of_string(length as u64))
         } else {
             let bytes = self.build(key, reader)?;
-            // Allocations of all sizes lose an eighth on average.
-            (bytes, if bytes < ROUNDED_FROM_BYTES { 0 } else { bytes / 8 })
+            (bytes, if bytes < ROUNDED_FROM_BYTES { 0 } else { bytes / ROUNDING_PART })
         };
         self.estimate.overhead_bytes += rounding;
         if expires && self.expiring.insert((database, slot_of(&key.name))) {
@@ -143,8 +144,9 @@ impl Scale {
                 _ => Ok(()),
             })?;
         }
-        let index_bytes = samples.iter().map(Sample::bytes).sum();
-        let overhead_bytes = self.estimate.overhead_bytes + self.replay.table_bytes();
+        let index_bytes: u64 = samples.iter().map(Sample::bytes).sum();
+        let overhead_bytes =
+            self.estimate.overhead_bytes + self.replay.table_bytes() + index_bytes / ROUNDING_PART;
         Ok(Estimate { index_bytes, overhead_bytes, ..self.estimate })
     }
 }

@@ -78,6 +78,24 @@ fn each_kind_of_loss_has_its_own_consent() {
 }
 
 #[test]
+fn check_predicts_the_memory_of_expiring_keys() {
+    let scene = Scene::new(1, 1);
+    let value = "x".repeat(520);
+    let lines: Vec<_> = (0..30_000).map(|at| format!("SET k{at} {value} EX 90000")).collect();
+    scene.write_log("in.aof", &lines.join(";"));
+    let output = scene.command("import --check in.aof --json").output().expect("it starts");
+    let summary: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let predicted = summary["memory_bytes"].as_f64().expect("the check predicts");
+    scene.run("import in.aof", true, &["imported 30000 keys"]);
+    wait_for(&format!("a mem_data of about {predicted}"), || {
+        let info = scene.ask(0, "INFO memory");
+        let (_, rest) = info.split_once("mem_data:")?;
+        let used: f64 = rest.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()?;
+        ((predicted / used - 1.0).abs() < 0.15).then_some(())
+    });
+}
+
+#[test]
 fn import_that_exceeds_a_quota_writes_nothing() {
     let scene = Scene::new(1, 1);
     scene.run("set quota 0 10", false, &["add a unit"]);
