@@ -12,6 +12,7 @@ use rphonetic::{DoubleMetaphone, Encoder as _};
 use rust_stemmers::{Algorithm, Stemmer};
 
 use crate::error::{Error, Result, shown};
+use crate::text::dotless;
 use crate::work::LOOKUP;
 
 /// The work of stemming a word, or of computing its phonetic code.
@@ -113,14 +114,23 @@ pub(crate) struct Analyzer {
 impl Analyzer {
     /// Computes the forms of a document's folded word.
     pub(crate) fn analyze(self, word: &[u8]) -> Forms<'_> {
-        let mut forms =
-            Forms { word, is_stemmed: self.language.is_some(), stem: None, phonetic_code: None };
+        let mut forms = Forms {
+            word,
+            is_stemmed: self.language.is_some(),
+            stem: None,
+            phonetic_code: None,
+            dotless_stem: None,
+        };
         if word.len() >= STEMMED_BYTES_MIN {
             let stem = self.language.map(|language| language.stem(word));
             forms.stem = stem.filter(|stem| stem != word);
         }
         if self.is_phonetic && word.len() >= PHONETIC_BYTES_MIN {
             forms.phonetic_code = PhoneticCode::of(word);
+        }
+        if let Some(plain) = dotless(word).filter(|_| forms.is_stemmed) {
+            let stem = self.analyze(&plain).stem;
+            forms.dotless_stem = Some(stem.unwrap_or(plain));
         }
         forms
     }
@@ -141,6 +151,8 @@ pub(crate) struct Forms<'a> {
     pub(crate) stem: Option<Vec<u8>>,
     /// The code, if the word's field is `PHONETIC` and the word has one.
     pub(crate) phonetic_code: Option<PhoneticCode>,
+    /// For a word with `İ` in a field with stems: the stem of its [`dotless`] spelling.
+    pub(crate) dotless_stem: Option<Vec<u8>>,
 }
 
 impl Forms<'_> {

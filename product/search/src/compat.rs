@@ -9,6 +9,9 @@
 //! | with a JSON path that passes a limit of commands | left out | indexed, or searches fail |
 //! | with a polygon around a pole, or a longitude beyond 180° | left out | indexed |
 //! | with an invalid shape, or a vector with NaN | left out | indexed without that value |
+//!
+//! Queries keep that release's meaning too: up to level 5, `i` does not find `İ`, and `FT.HYBRID`
+//! takes no count of subqueries.
 
 use geo::{BoundingRect as _, Intersects as _, LineString, Rect};
 
@@ -20,7 +23,7 @@ pub(crate) const VERTEX_WORK: u64 = 20 * LOOKUP;
 /// The work for two edges whose boxes intersect.
 const CROSSING_WORK: u64 = 10 * LOOKUP;
 
-/// The rules that decide which documents an index holds.
+/// The rules that decide which documents an index holds, and which a query finds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Rules {
     /// The rules up to feature level 5.

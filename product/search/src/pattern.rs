@@ -9,7 +9,7 @@
 //! fails only when the work runs out.
 
 use crate::error::Result;
-use crate::text::unescaped;
+use crate::text::{dotless, unescaped};
 use crate::work::{STEP, Work};
 
 /// A set of words or tags.
@@ -21,6 +21,8 @@ pub(crate) enum Pattern {
     Glob(Vec<Piece>),
     /// Words within a Levenshtein distance.
     Fuzzy { word: Vec<char>, edits_max: usize },
+    /// The words that match another pattern once they are [`dotless`].
+    Dotless(Box<Self>),
 }
 
 /// One element of a glob.
@@ -75,7 +77,32 @@ impl Pattern {
         Self::Fuzzy { word: String::from_utf8_lossy(word).chars().collect(), edits_max }
     }
 
-    /// The bytes with which every match begins.
+    /// The same pattern, in which `İ` and `i` are one letter.
+    pub(crate) fn ignoring_dots(self) -> Self {
+        const DOT: char = '\u{307}';
+        let inner = match self {
+            Self::Exact(text) => Self::Exact(dotless(&text).unwrap_or(text)),
+            Self::Glob(all) => {
+                let dotted = "i\u{307}".bytes().map(Piece::Byte).collect::<Vec<_>>();
+                let mut pieces = Vec::with_capacity(all.len());
+                for piece in all {
+                    pieces.push(piece);
+                    if pieces.ends_with(&dotted) {
+                        pieces.truncate(pieces.len() - DOT.len_utf8());
+                    }
+                }
+                Self::Glob(pieces)
+            }
+            Self::Fuzzy { mut word, edits_max } => {
+                word.dedup_by(|next, before| *next == DOT && *before == 'i');
+                Self::Fuzzy { word, edits_max }
+            }
+            Self::Dotless(inner) => *inner,
+        };
+        Self::Dotless(Box::new(inner))
+    }
+
+    /// The bytes with which every match begins, for [`Self::Dotless`] without its dots.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         let literal = |piece: &Piece| match piece {
             Piece::Byte(byte) => Some(*byte),
@@ -85,12 +112,22 @@ impl Pattern {
             Self::Exact(text) => text.clone(),
             Self::Glob(pieces) => pieces.iter().map_while(literal).collect(),
             Self::Fuzzy { .. } => Vec::new(),
+            Self::Dotless(inner) => inner.prefix(),
         }
     }
 
     /// Whether the pattern asks for the empty string.
     pub(crate) fn is_empty(&self) -> bool {
-        matches!(self, Self::Exact(text) if text.is_empty())
+        self.exact().is_some_and(<[u8]>::is_empty)
+    }
+
+    /// The pattern's word, if it has neither wildcards nor edits.
+    pub(crate) fn exact(&self) -> Option<&[u8]> {
+        match self {
+            Self::Exact(text) => Some(text),
+            Self::Dotless(inner) => inner.exact(),
+            Self::Glob(_) | Self::Fuzzy { .. } => None,
+        }
     }
 
     /// Whether the set has `text`.
@@ -98,6 +135,7 @@ impl Pattern {
         match self {
             Self::Exact(exact) => Ok(exact == text),
             Self::Glob(pieces) => glob_matches(pieces, text, work),
+            Self::Dotless(inner) => inner.matches(dotless(text).as_deref().unwrap_or(text), work),
             Self::Fuzzy { word, edits_max } => {
                 work.spend(text.len(), 1)?;
                 let text = String::from_utf8_lossy(text);

@@ -123,6 +123,23 @@ pub(crate) fn fully_folded(text: &[u8]) -> Vec<u8> {
     folded(capitals.join("ı").as_bytes())
 }
 
+/// Returns a folded text without the dots that [`folded`] leaves of `İ`, or `None` if it has none.
+/// Unicode folds `İ` to `i` and a combining dot, which nobody types.
+pub(crate) fn dotless(folded: &[u8]) -> Option<Vec<u8>> {
+    const DOTTED_I: &[u8] = "i\u{307}".as_bytes();
+    if folded.is_ascii() {
+        return None;
+    }
+    let mut plain = Vec::with_capacity(folded.len());
+    for &byte in folded {
+        plain.push(byte);
+        if plain.ends_with(DOTTED_I) {
+            plain.truncate(plain.len() - DOTTED_I.len() + 1);
+        }
+    }
+    (plain.len() < folded.len()).then_some(plain)
+}
+
 /// Removes the backslashes that escape a byte. A backslash at the end stays.
 pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(text.len());

@@ -187,6 +187,7 @@ impl Machine {
             let done = build.done();
             if let Some(predecessor) = &build.predecessor
                 && let Some(request) = Request::parse_before_alteration(
+                    indexes.rules,
                     query.verb,
                     predecessor.definition(),
                     index.definition(),
@@ -204,12 +205,15 @@ impl Machine {
                 _ => Err(NotReady::Busy),
             };
         }
-        Ok(match Request::parse(query.verb, index.definition(), &query.words) {
-            Ok(request) => {
-                Opened::Query(Box::new(OpenQuery { query, request, index, built: None }))
-            }
-            Err(error) => Opened::Answered(Err(error_reply(&error))),
-        })
+        Ok(
+            match Request::parse_under(indexes.rules, query.verb, index.definition(), &query.words)
+            {
+                Ok(request) => {
+                    Opened::Query(Box::new(OpenQuery { query, request, index, built: None }))
+                }
+                Err(error) => Opened::Answered(Err(error_reply(&error))),
+            },
+        )
     }
 }
 

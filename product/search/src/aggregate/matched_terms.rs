@@ -98,7 +98,7 @@ impl Finder<'_> {
                 if is_match {
                     matching.insert(word.clone());
                 }
-                if term.stem.as_ref().is_some_and(|stem| forms.has_stem(stem)) {
+                if term.has_stem_of(&forms) {
                     let is_stem_itself = term.stem.as_ref() == Some(word);
                     has_stem_itself |= is_stem_itself && !is_match;
                     has_other_form |= !is_stem_itself;

@@ -43,7 +43,7 @@ const BATCH_WORDS: usize = 64;
 const PREFETCHED_WORDS_MAX: usize = 1024;
 /// The average bytes of an id in a posting list, with spare capacity.
 const POSTING_BYTES: usize = 4;
-/// The bytes of a stem in its B-tree, beyond its text.
+/// The bytes of a stem or another spelling in its B-tree, beyond its text.
 const STEM_BYTES: usize = 48;
 /// The bytes of a phonetic code in its B-tree.
 const PHONETIC_CODE_BYTES: usize = 16;
@@ -60,6 +60,9 @@ pub(super) struct Dictionary {
     /// Each stem that differs from its word, with that word.
     by_stem: BTreeSet<(Box<[u8]>, u32)>,
     by_phonetic_code: BTreeSet<(PhoneticCode, u32)>,
+    /// The words with `İ`, by their spelling without its dot, and by the stem of that spelling.
+    by_dotless_text: BTreeSet<(Box<[u8]>, u32)>,
+    by_dotless_stem: BTreeSet<(Box<[u8]>, u32)>,
     analyzer: Analyzer,
     /// The number of pairs of a word and a document.
     records: u64,
@@ -104,6 +107,8 @@ impl Dictionary {
             by_text: BTreeMap::new(),
             by_stem: BTreeSet::new(),
             by_phonetic_code: BTreeSet::new(),
+            by_dotless_text: BTreeSet::new(),
+            by_dotless_stem: BTreeSet::new(),
             analyzer,
             records: 0,
             bytes: 0,
@@ -198,9 +203,14 @@ impl Dictionary {
         self.by_hash.insert(self.by_hash.hash(text), word);
         self.by_text.insert(shared, word);
         let forms = self.analyzer.analyze(text);
-        if let Some(stem) = forms.stem {
-            self.bytes += STEM_BYTES + stem.len();
-            self.by_stem.insert((stem.into(), word));
+        for (form, set) in [
+            (forms.stem, &mut self.by_stem),
+            (text::dotless(text), &mut self.by_dotless_text),
+            (forms.dotless_stem, &mut self.by_dotless_stem),
+        ] {
+            let Some(form) = form else { continue };
+            self.bytes += STEM_BYTES + form.len();
+            set.insert((form.into(), word));
         }
         if let Some(code) = forms.phonetic_code {
             self.bytes += PHONETIC_CODE_BYTES;
@@ -216,9 +226,14 @@ impl Dictionary {
         self.by_hash.remove(self.by_hash.hash(&text), word);
         self.by_text.remove(&text);
         let forms = self.analyzer.analyze(&text);
-        if let Some(stem) = forms.stem {
-            self.bytes -= STEM_BYTES + stem.len();
-            assert!(self.by_stem.remove(&(stem.into(), word)), "a word keeps its stem");
+        for (form, set) in [
+            (forms.stem, &mut self.by_stem),
+            (text::dotless(&text), &mut self.by_dotless_text),
+            (forms.dotless_stem, &mut self.by_dotless_stem),
+        ] {
+            let Some(form) = form else { continue };
+            self.bytes -= STEM_BYTES + form.len();
+            assert!(set.remove(&(form.into(), word)), "a word keeps its forms");
         }
         if let Some(code) = forms.phonetic_code {
             self.bytes -= PHONETIC_CODE_BYTES;
@@ -236,8 +251,8 @@ impl Dictionary {
             let ids: usize = postings.summands().map(|(ids, _)| ids.len() as usize).sum();
             self.bytes -= word_bytes(&text) + ids * POSTING_BYTES;
             // A word has at most one form of each kind, so the forms end no later than the words.
-            if let Some((stem, _)) = self.by_stem.pop_first() {
-                self.bytes -= STEM_BYTES + stem.len();
+            for set in [&mut self.by_stem, &mut self.by_dotless_text, &mut self.by_dotless_stem] {
+                self.bytes -= set.pop_first().map_or(0, |(form, _)| STEM_BYTES + form.len());
             }
             if self.by_phonetic_code.pop_first().is_some() {
                 self.bytes -= PHONETIC_CODE_BYTES;
@@ -253,8 +268,11 @@ impl Dictionary {
         if let (Some(stem), Some(_)) = (&term.stem, self.analyzer.language) {
             work.spend(1, INSERTION + stem.len() as u64)?;
             let stem = stem.as_slice();
-            let forms = self.by_stem.range((stem.into(), 0)..=(stem.into(), u32::MAX));
-            words.extend(forms.map(|(_, word)| word));
+            let dotless = term.ignores_dots().then_some(&self.by_dotless_stem);
+            for set in dotless.into_iter().chain([&self.by_stem]) {
+                let forms = set.range((stem.into(), 0)..=(stem.into(), u32::MAX));
+                words.extend(forms.map(|(_, word)| word));
+            }
             // A word that is its own stem is not in `by_stem`.
             words.extend(self.find(stem));
         }
@@ -279,7 +297,7 @@ impl Dictionary {
         let prefix = pattern.prefix();
         work.spend(1, 2 * LOOKUP + prefix.len() as u64)?;
         let mut words = Vec::new();
-        if let Pattern::Exact(text) = pattern {
+        if let Some(text) = pattern.exact() {
             words.extend(self.find(text));
         } else {
             let from = (Bound::Included(prefix.as_slice()), Bound::Unbounded);
@@ -291,7 +309,32 @@ impl Dictionary {
                 }
             }
         }
+        if let Pattern::Dotless(inner) = pattern
+            && !self.by_dotless_text.is_empty()
+        {
+            self.add_dotted(inner, &mut words, work)?;
+        }
         Ok(words)
+    }
+
+    /// Adds the words with `İ` whose spelling without its dot matches a pattern.
+    fn add_dotted(&self, pattern: &Pattern, words: &mut Vec<u32>, work: &mut Work) -> Result<()> {
+        let prefix = pattern.prefix();
+        let may_match = |text: &[u8]| match pattern.exact() {
+            Some(exact) => text == exact,
+            None => text.starts_with(&prefix),
+        };
+        let candidates = self.by_dotless_text.range((prefix.as_slice().into(), 0)..);
+        for (text, word) in candidates.take_while(|(text, _)| may_match(text)) {
+            work.spend(1, LOOKUP)?;
+            if pattern.matches(text, work)? {
+                words.push(*word);
+            }
+        }
+        // A word whose dot comes after the prefix was found twice.
+        words.sort_unstable();
+        words.dedup();
+        Ok(())
     }
 
     /// The posting list of the word with this number.

@@ -71,6 +71,9 @@ impl Parser<'_> {
         for pattern in &patterns {
             self.check_empty(pattern, &[field])?;
         }
+        if !keeps_case {
+            patterns = patterns.into_iter().map(|it| self.options.folding(it)).collect();
+        }
         Ok(Filter::Tags { field, patterns })
     }
 

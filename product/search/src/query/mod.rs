@@ -24,6 +24,7 @@ use std::sync::Arc;
 pub(crate) use cursor::Cursor;
 
 use crate::analyzer::{Forms, Language, PhoneticCode};
+use crate::compat::Rules;
 use crate::error::Result;
 use crate::geo::Circle;
 use crate::pattern::Pattern;
@@ -124,9 +125,20 @@ impl Term {
     /// phonetic code. An index finds the same words by lookups (`index/dictionary.rs`).
     pub(crate) fn matches(&self, forms: &Forms<'_>, work: &mut Work) -> Result<bool> {
         Ok(self.pattern.matches(forms.word, work)?
-            || self.stem.as_ref().is_some_and(|stem| forms.has_stem(stem))
+            || self.has_stem_of(forms)
             || self.phonetic_code.is_some_and(|code| forms.phonetic_code == Some(code))
             || self.synonyms.binary_search_by(|it| it.as_slice().cmp(forms.word)).is_ok())
+    }
+
+    /// Whether the term's stem finds a word.
+    pub(crate) fn has_stem_of(&self, forms: &Forms<'_>) -> bool {
+        let Some(stem) = &self.stem else { return false };
+        forms.has_stem(stem) || (self.ignores_dots() && forms.dotless_stem.as_ref() == Some(stem))
+    }
+
+    /// Whether `İ` and `i` are one letter to this term.
+    pub(crate) fn ignores_dots(&self) -> bool {
+        matches!(self.pattern, Pattern::Dotless(_))
     }
 }
 
@@ -151,6 +163,7 @@ pub(crate) struct Nearest {
 /// The options of a command that change the meaning of its query.
 #[derive(Debug)]
 pub(crate) struct Options<'a> {
+    pub(crate) rules: Rules,
     pub(crate) dialect: usize,
     pub(crate) parameters: BTreeMap<&'a [u8], &'a [u8]>,
     pub(crate) language: Language,
@@ -168,8 +181,9 @@ pub(crate) struct Options<'a> {
 
 impl Options<'_> {
     /// The defaults for an index of this language.
-    pub(crate) fn new(language: Language) -> Self {
+    pub(crate) fn new(language: Language, rules: Rules) -> Self {
         Self {
+            rules,
             dialect: 1,
             parameters: BTreeMap::new(),
             language,
@@ -179,6 +193,14 @@ impl Options<'_> {
             in_fields: &[],
             in_keys: None,
             ranges: Vec::new(),
+        }
+    }
+
+    /// The pattern that a query's folded word or tag stands for.
+    fn folding(&self, pattern: Pattern) -> Pattern {
+        match self.rules {
+            Rules::Level5 => pattern,
+            Rules::Current => pattern.ignoring_dots(),
         }
     }
 }

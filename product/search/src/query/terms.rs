@@ -136,7 +136,7 @@ impl Parser<'_> {
         self.check_empty(&pattern, &self.scope)?;
         self.query.terms.push(Term {
             fields: self.scope.clone(),
-            pattern,
+            pattern: self.options.folding(pattern),
             stem: None,
             phonetic_code: None,
             synonyms: Vec::new(),
@@ -150,7 +150,6 @@ impl Parser<'_> {
         if self.options.verbatim {
             return self.term(Pattern::Exact(word));
         }
-        let stem = self.options.language.stem(&word);
         let phonetic_code =
             if self.any_is_phonetic(&self.scope) { PhoneticCode::of(&word) } else { None };
         let mut synonyms = Vec::new();
@@ -163,7 +162,7 @@ impl Parser<'_> {
         synonyms.dedup();
         let filter = self.term(Pattern::Exact(word))?;
         let term = self.query.terms.last_mut().expect("the term was just added");
-        term.stem = Some(stem);
+        term.stem = term.pattern.exact().map(|word| self.options.language.stem(word));
         term.phonetic_code = phonetic_code;
         term.synonyms = synonyms;
         Ok(filter)

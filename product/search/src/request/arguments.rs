@@ -10,6 +10,7 @@
 use super::{CursorOptions, Load, Loads, Order, Search};
 use crate::aggregate::{self, Stages, property};
 use crate::analyzer::Language;
+use crate::compat::Rules;
 use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
 use crate::limits::ROWS_MAX;
@@ -21,10 +22,10 @@ use crate::words::{Words, bad_arguments, keyword, unknown_argument};
 pub(super) const DEFAULT_COUNT: usize = 10;
 
 /// Parses the words after `FT.SEARCH index`.
-pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
+pub(super) fn search(schema: &Schema, rules: Rules, words: &mut Words<'_>) -> Result<Search> {
     let text = words.value("FT.SEARCH")?;
     let mut search = Search { count: DEFAULT_COUNT, ..Search::default() };
-    let mut options = Options::new(schema.language);
+    let mut options = Options::new(schema.language, rules);
     let mut returned = None;
     let mut sort_by = None;
     while let Some(word) = words.next() {
@@ -70,10 +71,10 @@ pub(super) fn search(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
 }
 
 /// Parses the words after `FT.AGGREGATE index`.
-pub(super) fn aggregate(schema: &Schema, words: &mut Words<'_>) -> Result<Search> {
+pub(super) fn aggregate(schema: &Schema, rules: Rules, words: &mut Words<'_>) -> Result<Search> {
     let text = words.value("FT.AGGREGATE")?;
     let mut search = Search { count: ROWS_MAX, ..Search::default() };
-    let mut options = Options::new(schema.language);
+    let mut options = Options::new(schema.language, rules);
     let mut stages = Stages::default();
     while let Some(word) = words.next() {
         match keyword(word).as_str() {

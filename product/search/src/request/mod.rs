@@ -31,6 +31,7 @@ pub(crate) use load::{Found, Load, Loads};
 pub(crate) use reply::reply_tags;
 
 use crate::aggregate::Pipeline;
+use crate::compat::Rules;
 use crate::definition::{Definition, Kind, Schema};
 use crate::error::{Error, Result, shown};
 use crate::highlight::Highlights;
@@ -86,14 +87,26 @@ pub(crate) enum Action {
 impl Request {
     /// Parses the words after the command's name. The first word is the name of the index.
     pub fn parse(verb: Verb, definition: &Definition, words: &[&[u8]]) -> Result<Self> {
+        Self::parse_under(Rules::Current, verb, definition, words)
+    }
+
+    /// Like [`Self::parse`], with the meaning that the words have under these rules.
+    pub fn parse_under(
+        rules: Rules,
+        verb: Verb,
+        definition: &Definition,
+        words: &[&[u8]],
+    ) -> Result<Self> {
         check_size(words)?;
         let schema = &definition.schema;
         let mut words = Words(words);
         let name = words.value("the index")?;
         let action = match verb {
-            Verb::Search => Action::Search(arguments::search(schema, &mut words)?.into()),
-            Verb::Aggregate => Action::Search(arguments::aggregate(schema, &mut words)?.into()),
-            Verb::Hybrid => Action::Hybrid(Hybrid::parse(schema, &mut words)?.into()),
+            Verb::Search => Action::Search(arguments::search(schema, rules, &mut words)?.into()),
+            Verb::Aggregate => {
+                Action::Search(arguments::aggregate(schema, rules, &mut words)?.into())
+            }
+            Verb::Hybrid => Action::Hybrid(Hybrid::parse(schema, rules, &mut words)?.into()),
             Verb::TagValues => Action::TagValues { field: tag_field(schema, &mut words)? },
             Verb::Info => Action::Info { name: name.to_vec(), cursors: CursorCounts::default() },
         };
@@ -114,6 +127,7 @@ impl Request {
     ///
     /// Returns `None` if the words may use an added field, or are wrong.
     pub fn parse_before_alteration(
+        rules: Rules,
         verb: Verb,
         earlier: &Definition,
         altered: &Definition,
@@ -124,9 +138,9 @@ impl Request {
         if mentions_any(words.get(1..)?, &names) {
             return None;
         }
-        let request = Self::parse(verb, earlier, words).ok()?;
+        let request = Self::parse_under(rules, verb, earlier, words).ok()?;
         // A word without a field name is looked up in the added text fields too.
-        let altered_request = Self::parse(verb, altered, words).ok()?;
+        let altered_request = Self::parse_under(rules, verb, altered, words).ok()?;
         request.fields_of_terms().eq(altered_request.fields_of_terms()).then_some(request)
     }
 

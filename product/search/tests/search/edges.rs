@@ -1,6 +1,6 @@
 //! Edge cases in the code that the matcher shares, where no comparison finds a mistake.
 
-use flotilla_search::{Definition, Error, Grammar, Verb};
+use flotilla_search::{Definition, Error, Grammar, Request, Rules, Verb};
 
 use crate::laws::{Cluster, HASHES, Stored, definition, slices, words};
 use crate::scripts::shown;
@@ -29,6 +29,23 @@ fn exclusive_bound_excludes_an_infinity() {
 #[test]
 fn invalid_byte_does_not_stop_case_folding() {
     assert!(finds(&holding(HASHES, "t", b"\xc3\x9cber \xff"), "Über"));
+}
+
+/// A script's search decides what the script writes, so a released log must find what it found.
+#[test]
+fn level_5_tells_a_dotted_capital_i_from_i_as_release_0_5_0_does() {
+    let cluster = holding(HASHES, "t", "İstanbul".as_bytes());
+    let found = |rules, query: &str| {
+        let arguments = words(&format!("i {query} NOCONTENT"));
+        let definition = cluster.shards[0].definition();
+        let request = Request::parse_under(rules, Verb::Search, definition, &slices(&arguments));
+        shown(&cluster.reply(&request.expect("valid"), false).expect("a reply"))
+    };
+    for query in ["istanbul", "ist*"] {
+        assert_eq!(found(Rules::Level5, query), "[:0]", "{query}");
+        assert_eq!(found(Rules::Current, query), "[:1 a:1]", "{query}");
+    }
+    assert_eq!(found(Rules::Level5, "İSTANBUL"), "[:1 a:1]");
 }
 
 #[test]

@@ -10,6 +10,7 @@
 
 use super::{Fusion, Hybrid};
 use crate::aggregate::{KEY, SCORE, Stages, property};
+use crate::compat::Rules;
 use crate::definition::Schema;
 use crate::error::{Error, Result, shown};
 use crate::limits::ROWS_MAX;
@@ -53,10 +54,18 @@ struct Combination<'a> {
 
 impl Hybrid {
     /// Reads the words after the index's name.
-    pub(in crate::request) fn parse(schema: &Schema, words: &mut Words<'_>) -> Result<Self> {
+    pub(in crate::request) fn parse(
+        schema: &Schema,
+        rules: Rules,
+        words: &mut Words<'_>,
+    ) -> Result<Self> {
         // The first search also carries the options of the whole command, such as `TIMEOUT`.
         let mut text_list = Search { with_scores: true, descending: true, ..Search::default() };
-        let mut options = Options { dialect: 2, ..Options::new(schema.language) };
+        let mut options = Options { dialect: 2, ..Options::new(schema.language, rules) };
+        // As in Redis, the number of subqueries may come first.
+        if rules == Rules::Current && has_count(words) && words.count("FT.HYBRID")? != 2 {
+            return Err(bad_arguments("FT.HYBRID", "there are two subqueries: SEARCH and VSIM"));
+        }
         expect(words, "SEARCH")?;
         let text = words.value("SEARCH")?;
         let mut text_name = None;
