@@ -17,8 +17,12 @@ const UNACKNOWLEDGED: usize = 6;
 const SINCE_ACKNOWLEDGED_MS: usize = 14;
 const RETRANSMITTED: usize = 25;
 const DATA_SEGMENTS_OUT: usize = 39;
+/// The first of the two words of `tcpi_bytes_acked`.
+const ACKNOWLEDGED_BYTES: usize = 30;
 /// `tcpi_dsack_dups`: the retransmitted segments that the other side had already.
 const DUPLICATES: usize = 54;
+/// `tcpi_retransmits`: the byte of the first word that counts the timeouts of the oldest segment.
+const TIMEOUTS_BYTE: usize = 2;
 /// `tcpi_probes`: the byte of the first word that counts unanswered probes.
 const PROBES_BYTE: usize = 3;
 
@@ -36,6 +40,8 @@ pub(crate) struct AckSample {
     pub(super) owes: bool,
     /// The time since the host's last acknowledgement.
     pub(super) since_acknowledged: Duration,
+    /// While the oldest segment is sent again after a timeout: a mark of the bytes before it.
+    pub(super) stalled_at: Option<[u32; 2]>,
 }
 
 impl AckSample {
@@ -61,10 +67,13 @@ impl TcpInfo {
 
     /// Returns whether the remote host owes an acknowledgement, and when it sent the last one.
     pub(super) fn acknowledgements(&self) -> Option<AckSample> {
-        let probes = self.word(0)?.to_ne_bytes()[PROBES_BYTE];
+        let counts = self.word(0)?.to_ne_bytes();
+        let probes = counts[PROBES_BYTE];
+        let acknowledged = self.word(ACKNOWLEDGED_BYTES).zip(self.word(ACKNOWLEDGED_BYTES + 1));
         Some(AckSample {
             owes: probes > 0 || self.word(UNACKNOWLEDGED)? > 0,
             since_acknowledged: Duration::from_millis(self.word(SINCE_ACKNOWLEDGED_MS)?.into()),
+            stalled_at: acknowledged.filter(|_| counts[TIMEOUTS_BYTE] > 0).map(Into::into),
         })
     }
 
