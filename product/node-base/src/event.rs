@@ -245,8 +245,10 @@ pub struct DiskSpace {
     /// Size of the file system, bytes; 0 if unknown.
     pub total_bytes: u64,
     /// Available space, bytes. Includes files that wait for removal or reuse, and the snapshots
-    /// being written.
+    /// being written. At least [`Self::UNKNOWN_FREE_BYTES`] if the file system does not tell.
     pub free_bytes: u64,
+    /// The number of files that can still be created; `None` if there is no such limit.
+    pub free_inodes: Option<u64>,
     /// Whether a needed segment could not be created.
     pub is_full: bool,
     /// Entries of the log above their shards' snapshots, bytes.
@@ -259,6 +261,16 @@ pub struct DiskSpace {
     pub all_snapshots_bytes: u64,
     /// Size of a segment, bytes.
     pub segment_bytes: u64,
+}
+
+impl DiskSpace {
+    /// The free space of a file system without a size, which is full only once it refuses a file.
+    pub const UNKNOWN_FREE_BYTES: u64 = 1 << 60;
+
+    /// The free space, if the file system tells it.
+    pub fn known_free_bytes(&self) -> Option<u64> {
+        (self.free_bytes < Self::UNKNOWN_FREE_BYTES).then_some(self.free_bytes)
+    }
 }
 
 /// The memory that a node accounts for, bytes.

@@ -137,7 +137,8 @@ impl Growth {
         self.own.disk = if disk.is_full {
             Capacity::Full
         } else {
-            capacity_of(before, left, disk.total_bytes / WARN_PART)
+            let by_inodes = if lacks_inodes(&disk) { Capacity::Tight } else { Capacity::Ample };
+            capacity_of(before, left, disk.total_bytes / WARN_PART).max(by_inodes)
         };
         self.disk = Some(disk);
     }
@@ -444,16 +445,12 @@ impl Growth {
         let mib = |bytes: u64| bytes >> 20;
         let mut texts = Vec::new();
         if let Some(disk) = self.disk().filter(|_| capacities.disk != Capacity::Ample) {
-            let free = mib(disk.free_bytes);
-            let kept = mib(self.reserved_disk_bytes(io, replicas));
+            let cause = self.cause_of_disk_shortage(io, replicas, disk);
             let what = match capacities.disk {
                 Capacity::Full => "writes that need space are refused (MISCONF), deletes work",
                 _ => "writes that need space will be refused soon",
             };
-            texts.push(format!(
-                "the disk is nearly full: {free} MiB are free, of which {kept} are kept for \
-                 snapshots; {what}"
-            ));
+            texts.push(format!("{cause}; {what}"));
         }
         if let Some(memory) = self.memory.filter(|_| capacities.memory != Capacity::Ample) {
             let used = mib(self.data_bytes);
@@ -465,6 +462,27 @@ impl Growth {
             texts.push(format!("{used} of {max} MiB of memory are used; {what}"));
         }
         texts
+    }
+
+    fn cause_of_disk_shortage(&self, io: &Io, replicas: &Replicas, disk: &DiskSpace) -> String {
+        if let Some(inodes) = disk.free_inodes.filter(|_| lacks_inodes(disk)) {
+            return format!(
+                "the disk is short of inodes: {inodes} are free, so delete files on it (`df -i`)"
+            );
+        }
+        let Some(free) = disk.known_free_bytes().map(|bytes| bytes >> 20) else {
+            return "the disk refuses new files, and does not tell its free space".to_owned();
+        };
+        let warning_bytes = (disk.total_bytes / WARN_PART).max(disk.segment_bytes);
+        if disk.is_full && growth_bytes_left(io, replicas, disk) > warning_bytes {
+            return format!(
+                "the disk refuses new files although {free} MiB are free: check quotas"
+            );
+        }
+        let kept = self.reserved_disk_bytes(io, replicas) >> 20;
+        format!(
+            "the disk is nearly full: {free} MiB are free, of which {kept} are kept for snapshots"
+        )
     }
 
     /// The additional data that this node can hold, bytes. The node stays below the warning on its
@@ -582,6 +600,12 @@ pub fn snapshot_reserve(replicas: &Replicas, disk: &DiskSpace) -> u64 {
     // of an eighth.
     let tables = tables.map_or(u64::MAX, |bytes| bytes + bytes / 8 + SNAPSHOT_BYTES_MIN);
     disk.ready_bytes + tables.min(disk.log_bytes + disk.snapshot_bytes)
+}
+
+/// Whether the disk can create hardly more files than a round of snapshots and its segments need.
+fn lacks_inodes(disk: &DiskSpace) -> bool {
+    const INODES_MIN: u64 = 100;
+    disk.free_inodes.is_some_and(|inodes| inodes < INODES_MIN)
 }
 
 /// The disk space left for growth, bytes.

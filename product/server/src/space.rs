@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use flotilla_node::DiskSpace;
 use flotilla_shard::ShardId;
 use flotilla_storage::Log;
-use rustix::fs::statvfs;
+use rustix::fs::{StatVfs, statvfs};
 
 /// The least interval between measurements, which cost one system call.
 const MEASURE_EVERY: Duration = Duration::from_millis(50);
@@ -61,10 +61,16 @@ impl Space {
         let temporary: u64 =
             self.unfinished.values().map(size).chain(self.removals.values().copied()).sum();
         let space = log.space();
+        let free_bytes = match size_of_disk(&found) {
+            Some(total_bytes) => found.f_bavail.saturating_mul(found.f_frsize).min(total_bytes),
+            None => DiskSpace::UNKNOWN_FREE_BYTES,
+        };
         Some(DiskSpace {
             place: self.file_system_id,
-            total_bytes: found.f_blocks * found.f_frsize,
-            free_bytes: found.f_bavail * found.f_frsize + temporary + space.needless_bytes,
+            total_bytes: size_of_disk(&found).unwrap_or(0),
+            free_bytes: free_bytes + temporary + space.needless_bytes,
+            // A file system that makes inodes on demand reports none at all.
+            free_inodes: (found.f_files > 0).then_some(found.f_favail),
             is_full: log.lacks_room(),
             log_bytes: space.log_bytes,
             ready_bytes: space.ready_bytes,
@@ -111,7 +117,13 @@ impl Space {
 
 /// Returns the size of a directory's file system, bytes; `u64::MAX` if unknown.
 pub(crate) fn total_bytes(directory: &Path) -> u64 {
-    statvfs(directory).map_or(u64::MAX, |found| found.f_blocks * found.f_frsize)
+    statvfs(directory).ok().and_then(|found| size_of_disk(&found)).unwrap_or(u64::MAX)
+}
+
+/// The size of a file system, bytes. One without a size reports no blocks, or the highest number.
+fn size_of_disk(found: &StatVfs) -> Option<u64> {
+    let bytes = found.f_blocks.saturating_mul(found.f_frsize);
+    (1..DiskSpace::UNKNOWN_FREE_BYTES).contains(&bytes).then_some(bytes)
 }
 
 /// Returns an id of the file system that all processes share until the machine reboots.

@@ -77,6 +77,7 @@ impl Cluster {
             place: 0,
             total_bytes: 0,
             free_bytes: free.saturating_add(space.needless_bytes),
+            free_inodes: None,
             is_full,
             log_bytes: space.log_bytes,
             ready_bytes: space.ready_bytes,

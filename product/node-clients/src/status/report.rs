@@ -16,7 +16,7 @@
 
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::index_catalog::NamedIndex;
-use flotilla_node_base::event::Now;
+use flotilla_node_base::event::{DiskSpace, Now};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::small_map::SmallMap;
 use flotilla_node_cluster::Cluster;
@@ -74,6 +74,7 @@ impl Overview<'_> {
         ];
         let unready = unready.concat();
         let waiting_for = [unready.clone(), self.alerts()].concat();
+        let disk = self.shards.growth.disk();
         Status {
             cluster: self.cluster.founding.cluster().map_or_default(|id| id.to_string()),
             epoch: self.facts.map_epoch(),
@@ -99,8 +100,8 @@ impl Overview<'_> {
             loaded_percent: self.shards.loaded_percent(),
             disk_full: self.shards.is_disk_full()
                 || self.shards.growth.own().disk == Capacity::Full,
-            disk_free_bytes: self.shards.growth.disk().map_or(0, |disk| disk.free_bytes),
-            disk_total_bytes: self.shards.growth.disk().map_or(0, |disk| disk.total_bytes),
+            disk_free_bytes: disk.and_then(DiskSpace::known_free_bytes).unwrap_or(0),
+            disk_total_bytes: disk.map_or(0, |disk| disk.total_bytes),
             memory_full: self.shards.growth.own().memory == Capacity::Full,
             used_memory: self.shards.growth.memory().map_or(0, |memory| memory.used_bytes),
             used_memory_peak: self.shards.growth.memory_peak(),

@@ -92,6 +92,28 @@ fn without_capacity_growth_is_refused_and_deletes_work() {
 }
 
 #[test]
+fn shortage_of_disk_is_described_by_its_cause() {
+    let Event::Disk(ample) = disk(1 << 29) else { unreachable!("a measurement") };
+    let sizeless = DiskSpace { total_bytes: 0, free_bytes: DiskSpace::UNKNOWN_FREE_BYTES, ..ample };
+    let full = |disk| DiskSpace { is_full: true, ..disk };
+    for (measured, cause, reply) in [
+        (sizeless.clone(), None, "+OK"),
+        (full(sizeless), Some("does not tell its free space"), "-MISCONF"),
+        (DiskSpace { free_inodes: Some(50), ..ample }, Some("short of inodes: 50"), "+OK"),
+        (full(DiskSpace { free_inodes: Some(0), ..ample }), Some("short of inodes"), "-MISCONF"),
+        (full(ample), Some("although 512 MiB are free"), "-MISCONF"),
+    ] {
+        let mut host = host();
+        host.tell(Event::Disk(measured.clone()));
+        assert!(answer(&mut host, "SET a 1").starts_with(reply), "{measured:?}");
+        let shortages = host.status().shortages;
+        let is_described =
+            cause.map_or(shortages.is_empty(), |cause| shortages.concat().contains(cause));
+        assert!(is_described, "{measured:?}: {shortages:?}");
+    }
+}
+
+#[test]
 fn answers_keep_their_order_where_one_is_refused() {
     let mut host = host();
     host.tell(disk(0));
