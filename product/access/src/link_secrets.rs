@@ -55,6 +55,14 @@ impl LinkSecrets {
         self.0.iter().flatten().next().map(|key| mac(key, parts).finalize().into_bytes().into())
     }
 
+    /// A short hash of each line, by which nodes compare their files; `None` for [`NO_PROOF`].
+    pub fn short_hashes(&self, salt: &[u8]) -> impl Iterator<Item = Option<u32>> {
+        self.0.iter().map(move |key| {
+            let hash = mac(key.as_ref()?, &[salt]).finalize().into_bytes();
+            Some(u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]))
+        })
+    }
+
     /// Whether the proof was made with one of the secrets. Compares in constant time.
     pub fn accepts(&self, parts: &[&[u8]], proof: &[u8; PROOF_BYTES]) -> bool {
         self.0.iter().flatten().any(|key| mac(key, parts).verify_slice(proof).is_ok())

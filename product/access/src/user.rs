@@ -216,7 +216,7 @@ impl User {
     }
 
     /// Whether this is one of the user's passwords, even if the user is disabled.
-    pub(crate) fn has_password(&self, password: &PasswordHash) -> bool {
+    pub fn has_password(&self, password: &PasswordHash) -> bool {
         // Compare all hashes, so that timing does not reveal which password matched.
         let known = self.passwords.iter().filter(|known| *known == password).count();
         known > 0

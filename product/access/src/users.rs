@@ -64,6 +64,11 @@ impl Users {
         self.by_name.get(DEFAULT).unwrap_or(&self.built_in)
     }
 
+    /// Whether nobody has configured the user `default`.
+    pub fn has_built_in_default(&self) -> bool {
+        !self.by_name.contains_key(DEFAULT)
+    }
+
     /// Returns the user if the name and password permit a login.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
         // Hash for unknown names too, so that timing does not reveal whether the user exists.
@@ -83,7 +88,7 @@ impl Users {
     pub fn iter(&self) -> impl Iterator<Item = &Arc<User>> {
         // The built-in user is not in the map, and goes where its name belongs.
         let before = self.by_name.range(..DEFAULT.to_vec());
-        let built_in = (!self.by_name.contains_key(DEFAULT)).then_some(&self.built_in);
+        let built_in = self.has_built_in_default().then_some(&self.built_in);
         let behind = self.by_name.range(DEFAULT.to_vec()..);
         before.map(|(_, user)| user).chain(built_in).chain(behind.map(|(_, user)| user))
     }

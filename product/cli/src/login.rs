@@ -6,21 +6,21 @@
 //!
 //! A [`Login`] opens each connection of a tool in three steps: a socket, which another node may
 //! relay (`routes.rs`), the TLS handshake with the target node itself, and `AUTH`. A denial is a
-//! [`Refused`], which no retry mends. If a node rejects a password from a file, the login reads the
-//! file again, so a long-running tool outlasts a change of the password.
+//! [`Refused`], which no retry mends. Each connection tries the password file and the TLS files if
+//! they have changed ([`Reloading`]), so a long-running tool outlasts their rotation.
 
 use std::fmt;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
 use flotilla_resp::Value;
-use flotilla_server::{PasswordHash, TlsClient, Trust};
+use flotilla_server::{PasswordHash, Reloading, TlsClient, Trust, read_small_file};
 
 use crate::client::{Client, Stream, connect};
 use crate::routes::{Route, Routes};
@@ -39,6 +39,10 @@ const DEFAULT_USER: &str = "default";
 pub struct Password(String);
 
 impl Password {
+    fn hash(&self) -> PasswordHash {
+        PasswordHash::of(self.0.as_bytes())
+    }
+
     /// Describes invisible characters at the start or end of the password, if there are any.
     fn invisible_part(&self) -> Option<&'static str> {
         match &self.0 {
@@ -62,29 +66,29 @@ impl fmt::Debug for Password {
     }
 }
 
-/// The initial password of a cluster
+type SharedPassword = Arc<Reloading<Password>>;
+
+/// The password of a cluster
 #[derive(Clone, Debug, Default, Args)]
 pub struct FirstPassword {
-    /// File whose first line is the password of the user 'default', valid until that user is
-    /// changed. Use the same password on all nodes [default: the environment variable
-    /// FLOTILLA_PASSWORD]
+    /// File whose first line is the password of the user 'default'; the same on all nodes. A new
+    /// password counts once all nodes have it [default: the environment variable FLOTILLA_PASSWORD]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 }
 
 impl FirstPassword {
     /// The password hash that nodes store; `None` if the cluster has no password.
-    pub fn hash(&self) -> anyhow::Result<Option<PasswordHash>> {
-        let password = read(self.password_file.as_deref())?;
-        if let Some(part) = password.as_ref().and_then(Password::invisible_part) {
-            let file = self.password_file.as_ref().map(|file| file.display().to_string());
-            flotilla_server::warn(format_args!(
-                "the password in {} {part}, which clients must send too: remove it unless it is \
-                 intended",
-                file.as_deref().unwrap_or(VARIABLE)
-            ));
-        }
-        Ok(password.map(|Password(text)| PasswordHash::of(text.as_bytes())))
+    pub fn read(&self) -> anyhow::Result<Option<Arc<Reloading<PasswordHash>>>> {
+        let Some(file) = self.password_file.clone() else {
+            let hash = of_own_variable()?.map(|it| hash_for_node(&it, VARIABLE, None));
+            let hash = hash.transpose().map_err(anyhow::Error::msg)?;
+            return Ok(hash.map(|hash| Arc::new(Reloading::fixed(hash))));
+        };
+        let hash = Reloading::read("password", vec![file.clone()], move |in_force| {
+            hash_for_node(&read_file(&file)?, &file.display().to_string(), in_force)
+        });
+        Ok(Some(Arc::new(hash.map_err(anyhow::Error::msg)?)))
     }
 
     /// The flag that passes this password to other subcommands; empty if the password comes from
@@ -98,6 +102,24 @@ impl FirstPassword {
     pub fn login(&self) -> anyhow::Result<Login> {
         Ok(Login { password: read(self.password_file.as_deref())?, ..Login::default() })
     }
+}
+
+/// Hashes a node's password from the file or variable `source`. Invisible characters are most
+/// likely a slip, which must not replace a password that works.
+fn hash_for_node(
+    password: &Password,
+    source: &str,
+    in_force: Option<&PasswordHash>,
+) -> Result<PasswordHash, String> {
+    let hash = password.hash();
+    let Some(part) = password.invisible_part() else { return Ok(hash) };
+    let fault = format!("the password in {source} {part}, which clients must send too: remove it");
+    match in_force {
+        None => flotilla_server::warn(format_args!("{fault} unless it is intended")),
+        Some(in_force) if *in_force == hash => {}
+        Some(_) => return Err(format!("{fault}, or restart the node if it is intended")),
+    }
+    Ok(hash)
 }
 
 /// The user name and password of a client
@@ -130,11 +152,10 @@ impl LoginFlags {
             );
         }
         let password = match &self.pass {
-            Some(password) => Some(password.clone()),
+            Some(password) => Some(fixed(password.clone())),
             None => read(self.password_file.as_deref())?,
         };
-        let password_file = self.password_file.clone();
-        Ok(Login { user: self.user.clone(), password, password_file, ..Login::default() })
+        Ok(Login { user: self.user.clone(), password, ..Login::default() })
     }
 }
 
@@ -234,11 +255,8 @@ pub struct NoRelay(String);
 #[derive(Clone, Debug, Default)]
 pub struct Login {
     user: Option<String>,
-    password: Option<Password>,
-    /// The file of the password, which is read again when a node rejects the password.
-    password_file: Option<PathBuf>,
-    /// The password from that file that a node has accepted instead. Clones share it.
-    new_password: Arc<Mutex<Option<Password>>>,
+    /// Clones share the password.
+    password: Option<SharedPassword>,
     /// If set, connections use TLS.
     pub tls: Option<TlsClient>,
     /// The addresses that may be reached through another node.
@@ -251,7 +269,7 @@ impl Login {
     pub fn of_server(user: &str, password: &str, file: Option<&Path>) -> anyhow::Result<Self> {
         let password = match file {
             Some(_) => read(file)?,
-            None => (!password.is_empty()).then(|| password.into()),
+            None => (!password.is_empty()).then(|| fixed(password.into())),
         };
         let user = (!user.is_empty()).then(|| user.to_owned());
         Ok(Self { user, password, ..Self::default() }.or_of_redis())
@@ -259,7 +277,7 @@ impl Login {
 
     /// Falls back to the password variable of `redis-cli`, for use with any Redis server.
     pub fn or_of_redis(self) -> Self {
-        let password = self.password.or_else(|| of_environment(VARIABLE_OF_REDIS));
+        let password = self.password.or_else(|| of_environment(VARIABLE_OF_REDIS).map(fixed));
         Self { password, ..self }
     }
 
@@ -276,25 +294,25 @@ impl Login {
 
     /// Connects to any port of a node, without logging in.
     pub fn reach(&self, address: &str, timeout: Duration) -> anyhow::Result<Stream> {
+        self.open(address, || self.socket_to(address, timeout))
+    }
+
+    /// Returns a socket to a node, directly or through another node.
+    fn socket_to(&self, address: &str, timeout: Duration) -> anyhow::Result<TcpStream> {
         let direct = || connect(address, timeout);
+        let Some((route, entries)) = self.routes.to(address) else { return direct() };
+        let relayed = || self.relay(&entries, address, timeout);
         // If both ways fail, the error is that of the first.
-        let socket = match self.routes.to(address) {
-            None => direct(),
-            Some((route, entries)) => {
-                let relayed = || self.relay(&entries, address, timeout);
-                match route {
-                    Route::Direct => direct().or_else(|error| relayed().or(Err(error))),
-                    Route::Relayed => relayed().or_else(|error| direct().or(Err(error))),
-                }
-            }
-        };
-        self.start_tls(socket?, address)
+        match route {
+            Route::Direct => direct().or_else(|error| relayed().or(Err(error))),
+            Route::Relayed => relayed().or_else(|error| direct().or(Err(error))),
+        }
     }
 
     /// Returns a socket that the first reachable node of `entries` has connected to `address`.
     fn relay(&self, entries: &str, address: &str, timeout: Duration) -> anyhow::Result<TcpStream> {
         let through = |entry: &str| {
-            let mut client = Client::over(self.start_tls(connect(entry, timeout)?, entry)?);
+            let mut client = Client::over(self.open(entry, || connect(entry, timeout))?);
             self.log_in(&mut client, entry)?;
             match client.command(&[b"FLOTILLA", b"RELAY", address.as_bytes()])?.as_error() {
                 Some(text) if text.starts_with("NOPERM") => bail!(NoRelay(self.user().to_owned())),
@@ -306,10 +324,15 @@ impl Login {
         first_answer(entries.split(',').map(str::trim).map(through))
     }
 
-    /// Runs the TLS handshake with the node at `address`, if connections use TLS.
-    fn start_tls(&self, socket: TcpStream, address: &str) -> anyhow::Result<Stream> {
-        let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
-        let stream = tls.handshake(socket, address);
+    /// Opens a socket to the node at `address`, and runs the handshake if connections use TLS.
+    fn open(
+        &self,
+        address: &str,
+        socket: impl Fn() -> anyhow::Result<TcpStream>,
+    ) -> anyhow::Result<Stream> {
+        let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket()?)) };
+        tls.try_changed_files(address, || socket().ok());
+        let stream = tls.handshake(socket()?, address);
         let stream = stream.with_context(|| format!("TLS handshake with {address} failed"))?;
         Ok(Stream::Tls(Box::new(stream)))
     }
@@ -324,39 +347,43 @@ impl Login {
         self.password.is_some()
     }
 
-    /// The user name and password, if either is set.
-    fn credentials(&self) -> Option<(&str, String)> {
-        if self.user.is_none() && self.password.is_none() {
-            return None;
+    fn has_credentials(&self) -> bool {
+        self.user.is_some() || self.password.is_some()
+    }
+
+    /// The password in force; empty if there is none.
+    fn password(&self) -> Password {
+        self.password.as_ref().map_or_else(|| "".into(), |it| Password::clone(&it.in_force()))
+    }
+
+    /// Sends the words of `command` and then the password, and returns the reply. The password of a
+    /// changed file comes first, and the former one follows if the server rejects it.
+    fn authenticate(&self, client: &mut Client, command: &[&[u8]]) -> anyhow::Result<Value> {
+        let mut send =
+            |Password(text): &Password| client.command(&[command, &[text.as_bytes()]].concat());
+        let Some(password) = &self.password else { return send(&self.password()) };
+        password.check(Duration::ZERO);
+        let Some(changed) = password.candidate() else { return send(&password.in_force()) };
+        let reply = send(&changed)?;
+        match reply.as_error() {
+            None => password.adopt(&changed),
+            // The second text is that of Redis 5.
+            Some(error) if error.starts_with("WRONGPASS") || error == "ERR invalid password" => {
+                password.refuse("the server rejects the password of the changed file".to_owned());
+                return send(&password.in_force());
+            }
+            Some(_) => {}
         }
-        let password = self.new_password().clone().or_else(|| self.password.clone());
-        Some((self.user(), password.map_or_default(|Password(text)| text)))
-    }
-
-    fn new_password(&self) -> MutexGuard<'_, Option<Password>> {
-        self.new_password.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The present password of the file; `None` if that is the `rejected` one, or can't be read.
-    fn changed_password(&self, rejected: &str) -> Option<Password> {
-        // A pipe can be read only once.
-        let file = self.password_file.as_deref().filter(|file| file.is_file())?;
-        read(Some(file)).ok()?.filter(|Password(text)| text != rejected)
+        Ok(reply)
     }
 
     /// Logs in on a new connection, if there are credentials.
     fn log_in(&self, client: &mut Client, node: &str) -> anyhow::Result<()> {
-        let Some((user, password)) = self.credentials() else { return Ok(()) };
-        let mut reply = client.command(&[b"AUTH", user.as_bytes(), password.as_bytes()])?;
-        // The known password comes first, since the file may change before the cluster does.
-        if reply.as_error().is_some_and(|error| error.starts_with("WRONGPASS"))
-            && let Some(changed) = self.changed_password(&password)
-        {
-            reply = client.command(&[b"AUTH", user.as_bytes(), changed.0.as_bytes()])?;
-            if reply.as_error().is_none() {
-                *self.new_password() = Some(changed);
-            }
+        if !self.has_credentials() {
+            return Ok(());
         }
+        let user = self.user();
+        let reply = self.authenticate(client, &[b"AUTH", user.as_bytes()])?;
         let Some(error) = reply.as_error() else { return Ok(()) };
         if let Some(refused) = Refused::in_reply(node, error) {
             return Err(refused.into());
@@ -364,13 +391,13 @@ impl Login {
         check_client_limit(node, error)?;
         ensure!(error.starts_with("WRONGPASS"), "cannot log in to {node}: {error}");
         // The cases: no password, one with invisible characters at an end, and any other.
-        let cause = match self.password.as_ref().map(Password::invisible_part) {
+        let cause = match self.password.as_ref().map(|it| it.in_force().invisible_part()) {
             None => format!("no password was given; use --password-file or {VARIABLE}"),
             Some(Some(part)) => format!("the password {part}, which counts as part of it"),
             Some(None) => {
-                "check the user name and password; white space in a node's password file counts as \
-                 part of the password. If the password is lost, restart one node with \
-                 --reset-default-user"
+                "check the user name and password. A new password in the nodes' files counts only \
+                 once all nodes have it, and white space there is part of it. For a lost password, \
+                 see \"If you are locked out\" in the manual"
                     .to_owned()
             }
         };
@@ -386,7 +413,7 @@ impl Login {
         match (&self.user, &self.password) {
             // The form with one argument works at every version. A server without a password may be
             // used all the same.
-            (None, Some(Password(text))) => match client.command(&[b"AUTH", text.as_bytes()])? {
+            (None, Some(_)) => match self.authenticate(client, &[b"AUTH"])? {
                 Value::Error(text) if !needs_none(&text) => {
                     bail!("the server rejected the password: {text}")
                 }
@@ -398,32 +425,42 @@ impl Login {
 
     /// The HTTP `Authorization` header line; empty if there are no credentials.
     pub fn header(&self) -> String {
-        self.credentials().map_or_else(String::new, |(user, password)| {
-            let both = BASE64_STANDARD.encode(format!("{user}:{password}"));
-            format!("Authorization: Basic {both}\r\n")
-        })
+        if !self.has_credentials() {
+            return String::new();
+        }
+        let both = BASE64_STANDARD.encode(format!("{}:{}", self.user(), self.password().0));
+        format!("Authorization: Basic {both}\r\n")
     }
 }
 
 /// Reads the password from `file`, or from the environment if no file is given.
-fn read(file: Option<&Path>) -> anyhow::Result<Option<Password>> {
-    let Some(file) = file else {
-        let is_text = std::env::var_os(VARIABLE).is_none_or(|value| value.to_str().is_some());
-        ensure!(is_text, "{VARIABLE} is not valid UTF-8: choose a password that is");
-        return Ok(of_environment(VARIABLE));
-    };
-    let bytes = std::fs::read(file)
-        .with_context(|| format!("can't read the password file {}", file.display()))?;
-    let Ok(text) = String::from_utf8(bytes) else {
-        bail!("{} is not valid UTF-8 (it may be UTF-16): save it as UTF-8", file.display());
-    };
-    let line = text.lines().next().unwrap_or_default();
-    ensure!(
-        !line.is_empty(),
-        "the first line of {} is empty: put the password there",
-        file.display()
-    );
-    Ok(Some(Password(line.to_owned())))
+fn read(file: Option<&Path>) -> anyhow::Result<Option<SharedPassword>> {
+    let Some(file) = file.map(Path::to_owned) else { return Ok(of_own_variable()?.map(fixed)) };
+    let password = Reloading::read("password", vec![file.clone()], move |_| read_file(&file));
+    Ok(Some(Arc::new(password.map_err(anyhow::Error::msg)?)))
+}
+
+fn fixed(password: Password) -> SharedPassword {
+    Arc::new(Reloading::fixed(password))
+}
+
+/// Reads the first line of a file.
+fn read_file(file: &Path) -> Result<Password, String> {
+    let name = file.display();
+    let bytes = read_small_file(file)
+        .map_err(|error| format!("can't read the password file {name}: {error}"))?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| format!("{name} is not valid UTF-8 (it may be UTF-16): save it as UTF-8"))?;
+    match text.lines().next().unwrap_or_default() {
+        "" => Err(format!("the first line of {name} is empty: put the password there")),
+        line => Ok(line.into()),
+    }
+}
+
+fn of_own_variable() -> anyhow::Result<Option<Password>> {
+    let is_text = std::env::var_os(VARIABLE).is_none_or(|value| value.to_str().is_some());
+    ensure!(is_text, "{VARIABLE} is not valid UTF-8: choose a password that is");
+    Ok(of_environment(VARIABLE))
 }
 
 fn of_environment(variable: &str) -> Option<Password> {
@@ -450,11 +487,11 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file for the test");
         let password = |text: &str| {
             std::fs::write(file.path(), text).expect("it can be written");
-            read(Some(file.path())).map_err(|error| error.to_string())
+            read_file(file.path())
         };
-        let secret = Some(Password("my secret ".to_owned()));
+        let secret = Password("my secret ".to_owned());
         assert_eq!(password("my secret "), Ok(secret.clone()));
-        assert_eq!(password("my secret \r\nmore\n"), Ok(secret.clone()));
+        assert_eq!(password("\u{feff}my secret \r\nmore\n"), Ok(secret.clone()));
         assert!(password("\nmore").is_err_and(|text| text.contains("is empty")));
         let invisible = |text| Password::from(text).invisible_part().is_some();
         assert!(
@@ -465,7 +502,7 @@ mod tests {
 
     #[test]
     fn http_gets_name_and_password() {
-        let password = Some(Password("pw".to_owned()));
+        let password = Some(fixed("pw".into()));
         let login = Login { password, ..Login::default() };
         assert_eq!(login.header(), "Authorization: Basic ZGVmYXVsdDpwdw==\r\n");
         assert_eq!(Login::default().header(), "");

@@ -252,7 +252,7 @@ pub(crate) struct NodeFlags {
     #[arg(long, value_name = "IP")]
     pub(crate) bind: Option<IpAddr>,
     /// File with the shared secret that nodes use to authenticate each other; the same on all
-    /// nodes. A secret on a second line is also accepted, so that you can rotate it node by node
+    /// nodes, and reloaded when it changes. A secret on a second line is also accepted
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
     /// Run without --secret-file and --tls-ca: anyone who can reach the port can join the cluster

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use flotilla_server::{
-    Config, ConfigFiles, LinkSecrets, Listening, NodeOptions, PortSetting, StorageOptions,
+    Config, ConfigFiles, CredentialFiles, LinkSecrets, Listening, NodeOptions, PortSetting,
+    StorageOptions, read_secrets,
 };
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, MAX_NODES, NodeId, Site, partitions};
@@ -89,7 +90,9 @@ impl NodeFlags {
         let (host, port) = host_and_port(address);
         let data = self.data.as_deref().unwrap_or(data);
         let zone = self.zone.clone().unwrap_or_default();
-        let secrets = self.secret_file.as_deref().map(read_secrets).transpose()?;
+        let secrets = self.secret_file.as_deref().map(read_secrets).transpose();
+        let secrets = secrets.map_err(anyhow::Error::msg)?.map(Arc::new);
+        let password = self.password.read()?;
         let mut startup = self.startup.clone();
         let max_memory = self.limits.max_memory;
         startup.settings.extend(max_memory.map(|it| ("maxmemory".to_owned(), it.to_string())));
@@ -106,12 +109,15 @@ impl NodeFlags {
             tls: self.tls.config(lane)?,
             data: if lane == 0 { data.to_owned() } else { beside(data, port) },
             options: NodeOptions {
-                link_secrets: secrets.unwrap_or_default(),
+                link_secrets: secrets
+                    .as_ref()
+                    .map_or_default(|it| LinkSecrets::clone(&it.in_force())),
                 accepts_remote_joins: self.authenticates_links() || self.insecure,
                 site: Site { zone, ..site_of(&format!("{host}:{}", port - lane)) },
                 startup,
-                ..with_sizes(self.operation.options(&self.password)?, self.sizes)
+                ..with_sizes(self.operation.options(password.as_deref())?, self.sizes)
             },
+            credentials: CredentialFiles { secrets, password },
             storage: storage_options(self.sizes),
             max_memory,
             io_threads: self.operation.io_threads(),
@@ -125,19 +131,6 @@ impl NodeFlags {
 /// Whether a node has used this data directory.
 pub(crate) fn has_files(directory: &Path) -> bool {
     directory.read_dir().into_iter().flatten().flatten().any(|entry| entry.path().is_file())
-}
-
-/// Reads the secrets with which nodes authenticate each other, one per line.
-fn read_secrets(file: &Path) -> anyhow::Result<LinkSecrets> {
-    let name = file.display();
-    let bytes =
-        std::fs::read(file).with_context(|| format!("can't read the secret file {name}"))?;
-    // A byte order mark or a line end would make one secret differ between two machines.
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let secrets = LinkSecrets::new(lines.filter(|line| !line.is_empty()));
-    ensure!(!secrets.is_empty(), "{name} is empty: generate a secret with `openssl rand -hex 32`");
-    Ok(secrets)
 }
 
 /// The machine and process of the nodes in the process whose first node has this address. The
@@ -162,28 +155,31 @@ pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
     let first = run.node.first().and_then(|node| file.layout.address(NodeId(*node)));
     let site = site_of(first.unwrap_or_default());
     let first_shards = file.numbers.auto_shards.then_some(ShardCount::Auto);
-    let options = with_sizes(run.operation.options(&run.password)?, run.sizes);
-    let options = NodeOptions { site, first_shards, ..options };
-    let nodes = run.node.iter().zip(&run.data).map(|(&node, data)| Config {
-        layout: file.layout.clone(),
-        me: NodeId(node),
-        bind: None,
-        stop_wait: Duration::ZERO,
-        cluster_port: PortSetting::Default,
-        sentinel_port: PortSetting::Default,
-        http_port: PortSetting::Default,
-        tls: run.trial_tls.as_deref().map(TestCertificates::config),
-        data: data.clone(),
-        options: options.clone(),
-        storage: storage_options(run.sizes),
-        max_memory: run.limits.max_memory,
-        io_threads: run.operation.io_threads(),
-        parent: Some(run.parent),
-        listening: Listening::default(),
-        files: None,
-        started: None,
+    let nodes = run.node.iter().zip(&run.data).map(|(&node, data)| {
+        let password = run.password.read()?;
+        let options = with_sizes(run.operation.options(password.as_deref())?, run.sizes);
+        Ok(Config {
+            layout: file.layout.clone(),
+            me: NodeId(node),
+            bind: None,
+            stop_wait: Duration::ZERO,
+            cluster_port: PortSetting::Default,
+            sentinel_port: PortSetting::Default,
+            http_port: PortSetting::Default,
+            tls: run.trial_tls.as_deref().map(TestCertificates::config),
+            data: data.clone(),
+            options: NodeOptions { site: site.clone(), first_shards, ..options },
+            credentials: CredentialFiles { secrets: None, password },
+            storage: storage_options(run.sizes),
+            max_memory: run.limits.max_memory,
+            io_threads: run.operation.io_threads(),
+            parent: Some(run.parent),
+            listening: Listening::default(),
+            files: None,
+            started: None,
+        })
     });
-    start(nodes.collect())
+    start(nodes.collect::<anyhow::Result<_>>()?)
 }
 
 /// Runs nodes until the process is told to stop.

@@ -8,8 +8,9 @@ use std::ops::RangeInclusive;
 
 use anyhow::ensure;
 use clap::Args;
-use flotilla_cli::login::FirstPassword;
-use flotilla_server::{IO_THREADS_MAX, IoThreads, LogFormat, LogLevel, NodeOptions, Timeouts};
+use flotilla_server::{
+    IO_THREADS_MAX, IoThreads, LogFormat, LogLevel, NodeOptions, PasswordHash, Reloading, Timeouts,
+};
 use flotilla_tools::units;
 
 /// The flags that `up`, `serve` and `run` share
@@ -51,11 +52,14 @@ pub(crate) struct OperationFlags {
 
 impl OperationFlags {
     /// A node's options with these flags and this password. Fails if the timeouts don't fit each
-    /// other, or if the password can't be read.
-    pub(crate) fn options(&self, password: &FirstPassword) -> anyhow::Result<NodeOptions> {
+    /// other, or if a reset lacks its password.
+    pub(crate) fn options(
+        &self,
+        password: Option<&Reloading<PasswordHash>>,
+    ) -> anyhow::Result<NodeOptions> {
         let timeouts = Timeouts::new(self.election_timeout, self.request_timeout);
         let timeouts = timeouts.map_err(anyhow::Error::msg)?;
-        let password = password.hash()?;
+        let password = password.map(|password| *password.in_force());
         ensure!(
             password.is_some() || !self.reset_default_user,
             "--reset-default-user needs the new password: add --password-file FILE"

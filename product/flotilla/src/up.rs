@@ -52,7 +52,7 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
         None => ClusterFile::new(asked(up)?, up.spread_leaders)?,
     };
     // Wrong flags fail here, before anything is created.
-    up.operation.options(&up.password)?;
+    up.operation.options(up.password.read()?.as_deref())?;
     let login = up.password.login()?;
     check_ports(&file)?;
     let sentinels = sentinel_ports(&file);

@@ -479,6 +479,8 @@ pub enum FileTask {
         /// Whether new users begin with all channels (`acl-pubsub-default`).
         has_all_channels: bool,
     },
+    /// `CONFIG SET` of TLS files: each setting's name, and its new path.
+    Tls(Vec<(&'static str, String)>),
 }
 
 /// The result of a [`FileTask`] that has succeeded.
@@ -488,6 +490,8 @@ pub enum FileOutcome {
     Written,
     /// The ACL file has these users.
     Users(flotilla_access::Users),
+    /// The files are in force, and these settings have new values.
+    Settings(Vec<(&'static str, String)>),
 }
 
 impl fmt::Debug for FileTask {

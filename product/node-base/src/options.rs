@@ -106,7 +106,7 @@ pub struct Options {
     /// Whether this node's previous disk is lost for good. A blank disk then replaces it even while
     /// shards that need the previous disk have no leader (P4).
     pub former_disk_is_lost: bool,
-    /// The initial password of the user `default`; `None` if that user needs no password.
+    /// The password of the user `default` until the cluster stores that user; `None` for none.
     pub password: Option<PasswordHash>,
     /// Whether the node gives the user `default` that password and all permissions, once per start.
     pub resets_default_user: bool,
@@ -164,13 +164,20 @@ impl Startup {
     }
 }
 
-/// The part of a cluster's users that a start replaces.
+/// The part of a cluster's users that a start or a changed file replaces.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FirstUsers {
     /// The cluster gets exactly these users.
     All(Arc<Users>),
     /// The user `default` gets this password, unless that user accepts and needs it already.
     Password(PasswordHash),
+    /// The user `default` gets a new password in place of a former one, and keeps any others.
+    ChangedPassword {
+        /// The password of the former file.
+        former: PasswordHash,
+        /// The password of the changed file.
+        new: PasswordHash,
+    },
 }
 
 impl Eq for FirstUsers {}

@@ -1,4 +1,5 @@
-//! Restores a node's settings after a `CONFIG SET` whose write to the meta shard has failed.
+//! Restores a node's settings after a `CONFIG SET` whose write to the meta shard has failed, or
+//! whose TLS files are refused.
 //!
 //! As in Redis, a `CONFIG SET` changes all of its settings or none. The meta shard stores the
 //! password and the eviction policy, and may refuse that write. The node's own settings of the same

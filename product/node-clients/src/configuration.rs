@@ -5,8 +5,8 @@
 //! cluster, so the node shares them once it has its metadata lease, and so knows the stored values.
 //! A failed attempt is repeated.
 //!
-//! The node does no IO. For `CONFIG REWRITE`, `ACL SAVE` and `ACL LOAD` it passes a task to the
-//! driver, which reports the outcomes in the order of the tasks.
+//! The node does no IO. For `CONFIG REWRITE`, `ACL SAVE`, `ACL LOAD` and new TLS files it passes a
+//! task to the driver, which reports the outcomes in the order of the tasks.
 
 use flotilla_access::{Users, line};
 use flotilla_kv::command::Spec;
@@ -130,7 +130,7 @@ impl Clients {
         self.first_settings == FirstSettings::Done && self.acl.has_stored_first_users()
     }
 
-    /// Passes a file of `CONFIG REWRITE`, `ACL SAVE` or `ACL LOAD` to the driver. The client waits.
+    /// Passes a client's task to the driver. The client waits.
     pub(super) fn start_file_task(
         &mut self,
         io: &mut Io,
@@ -162,6 +162,10 @@ impl Clients {
         let mut reply = Vec::new();
         match outcome {
             Ok(FileOutcome::Written) => encode::ok(&mut reply),
+            Ok(FileOutcome::Settings(changed)) => {
+                self.settings.change(changed);
+                encode::ok(&mut reply);
+            }
             Ok(FileOutcome::Users(users)) => {
                 return self.replace_users(facts, io, backend, client, users);
             }

@@ -168,12 +168,16 @@ impl Clients {
             self.connections.get_mut(conn)?.client.drop_control_outcome();
         }
         let is_administrative = change.action.as_ref().is_some_and(NodeAction::is_administrative);
-        let is_pending = change.users.is_some() || change.policy.is_some();
+        let is_pending = change.users.is_some() || change.policy.is_some() || change.file.is_some();
         if !is_pending && let Some(action) = change.action.take() {
             self.perform(facts, io, backend, conn, action, &mut reply);
         }
         self.charge_local(spec, &reply);
-        if is_administrative && let Some(caller) = self.connections.get(conn) {
+        // `start_file_task` logs its command.
+        if is_administrative
+            && change.file.is_none()
+            && let Some(caller) = self.connections.get(conn)
+        {
             // A change that the meta shard stores gets another line.
             io.log(audit::local(&caller.client, spec, (!is_pending).then_some(&reply)));
         }

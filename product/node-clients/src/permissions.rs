@@ -13,7 +13,8 @@
 //! change is acknowledged, no node starts a command by older metadata. A command that has started
 //! before may still end by the older metadata, even if it must start again after a move of keys.
 
-use flotilla_access::Users;
+use flotilla_access::{PasswordHash, Users};
+use flotilla_kv::Metadata;
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_node_base::event::{ConnId, PortKind};
 use flotilla_node_base::facts::Facts;
@@ -122,7 +123,14 @@ impl Clients {
         now: Time,
     ) {
         let Self { metadata, connections, .. } = self;
-        match metadata.update(facts, io, backend.shards, backend.requests, connections, now) {
+        let event = metadata.update(facts, io, backend.shards, backend.requests, connections, now);
+        // This comes before any login is confirmed, since a start may bring a changed password.
+        if self.metadata.is_current()
+            && self.acl.follow_changed_password(facts, io, backend.cluster)
+        {
+            self.apply_users(facts, io, backend);
+        }
+        match event {
             Some(MetadataLeaseEvent::BecameCurrent) => {
                 // The logins since the lease was lost have been checked only against stale users.
                 let revocations = self.acl.confirm_logins(&mut self.connections);
@@ -151,10 +159,11 @@ impl Clients {
         // The configuration of the start is compared with the stored state, which must be current.
         if self.metadata.is_current() {
             backend.shards.readiness.on_current_catalog();
-            if let Some(metadata) = stored_metadata(backend.shards) {
-                self.acl.store_first_users(facts, backend.requests, metadata);
-            }
-            self.acl.apply_first_password(facts, io, backend.requests);
+            let empty = Metadata::default();
+            let metadata = stored_metadata(backend.shards).unwrap_or(&empty);
+            self.acl.store_first_users(facts, backend.requests, metadata);
+            let has_changed_password = backend.cluster.changed_password().is_some();
+            self.acl.apply_first_password(facts, io, backend.requests, has_changed_password);
             self.share_first_settings(facts, io, backend.shards, backend.requests);
         }
         let finished = self.acl.retry_changes(facts, backend.requests, &mut self.connections);
@@ -165,6 +174,11 @@ impl Clients {
         self.continue_controls(facts, io, backend, now);
     }
 
+    /// Returns the changed password that waits no longer, once.
+    pub fn take_settled_password(&mut self) -> Option<PasswordHash> {
+        self.acl.take_settled_password()
+    }
+
     /// Stops relying on the users of this node if the metadata lease has ended since the last pass.
     pub fn expire_lease(&mut self, now: Time) {
         self.metadata.expire_lease(now);
@@ -172,7 +186,9 @@ impl Clients {
 
     /// Puts the stored users in force, and revokes what the connected clients have lost.
     fn apply_users(&mut self, facts: &Facts, io: &mut Io, backend: &mut Backend<'_>) {
-        let Some(metadata) = stored_metadata(backend.shards) else { return };
+        // A new cluster has stored no metadata yet.
+        let empty = Metadata::default();
+        let metadata = stored_metadata(backend.shards).unwrap_or(&empty);
         let was_protected = self.is_protected();
         let revocations = self.acl.apply(metadata, &mut self.connections);
         self.revoke(facts, io, backend, revocations);

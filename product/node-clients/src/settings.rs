@@ -51,6 +51,10 @@ impl Settings {
         for setting in SETTINGS {
             if setting.is_changeable() {
                 all.insert(setting.name, self.text(setting.name).to_owned());
+            } else if let Some(path) = self.changed.get(setting.name) {
+                // A TLS file, which `serve` also shows under the name of its flag.
+                all.insert(setting.name, path.clone());
+                all.entry(setting.key()).and_modify(|given| given.clone_from(path));
             } else if let Some(limit) = setting.limit {
                 all.insert(setting.name, limit(options).to_string());
             } else if let Some(default) = setting.default {

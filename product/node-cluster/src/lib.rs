@@ -9,6 +9,7 @@
 //! | a node | modules |
 //! |---|---|
 //! | finds its peers, and checks who they are | `addresses`, `hello`, `start_options` |
+//! | takes a changed secret, certificate or password | `credentials` |
 //! | founds a cluster, or joins one | `founding`, `founding_gossip`, `joining`, `objections` |
 //! | checks that its disk has forgotten nothing | `rollback_detection`, `founding/disks.rs` |
 //! | follows the cluster map | `feature_level`, `migration`, `added_shards`, `move_log` |
@@ -25,6 +26,7 @@
 
 mod added_shards;
 pub(crate) mod addresses;
+pub mod credentials;
 pub mod feature_level;
 pub mod founding;
 pub mod founding_gossip;
@@ -110,6 +112,9 @@ pub struct Cluster {
     stopping: Option<Stopping>,
     /// The link on which each peer was told the options of this node.
     told_options: SmallMap<NodeId, ConnId>,
+    /// The last options of each peer, and the link on which they came.
+    heard_options: SmallMap<NodeId, (ConnId, start_options::StartOptions)>,
+    credentials: credentials::Credentials,
     /// The plain links that this node has closed in order to get one with TLS.
     tls_attempts: SmallMap<NodeId, start_options::TlsAttempts>,
     /// The latest proofs that each shard has a quorum.
@@ -152,6 +157,8 @@ impl Cluster {
             planning: Planning::default(),
             stopping: None,
             told_options: SmallMap::default(),
+            heard_options: SmallMap::default(),
+            credentials: credentials::Credentials::default(),
             tls_attempts: SmallMap::default(),
         }
     }

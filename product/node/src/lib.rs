@@ -38,6 +38,7 @@ mod api;
 mod backup_cut;
 mod cluster_events;
 mod coordination;
+mod credentials;
 mod figures;
 mod health_checks;
 mod inspect;
@@ -97,7 +98,7 @@ pub use flotilla_node_base::timeouts::Timeouts;
 pub use flotilla_node_base::{Durations, crash_notes, limits, probe, skips};
 pub use flotilla_node_clients::connection as client;
 pub use flotilla_node_clients::metadata::Freshness;
-pub use flotilla_node_clients::settings::table::{SETTINGS, Setting, SettingScope};
+pub use flotilla_node_clients::settings::table::{SETTINGS, Setting, SettingScope, TLS_FILES};
 pub use flotilla_node_clients::stats::activity::Traffic;
 pub use flotilla_node_clients::stats::command_counts::CommandCount;
 pub use flotilla_node_clients::status::readers::ReaderStatus;
@@ -107,6 +108,7 @@ pub use flotilla_node_clients::status::{
     MoveStatus, NodeStatus, Process, ReplicaStatus, SentinelStatus, ShardStatus, Status,
     TrackingStatus,
 };
+pub use flotilla_node_cluster::credentials::{Proofs, Rotation, Trouble};
 pub use flotilla_node_cluster::salvage;
 pub use flotilla_node_cluster::settings::{
     ClusterSetting, SettingBackup, SettingRisk, SettingStore, SettingUnit,

@@ -13,6 +13,7 @@ use std::time::Duration;
 use flotilla_node::{FileOutcome, FileTask};
 use flotilla_shard::{Layout, NodeId};
 
+use crate::credentials::CredentialFiles;
 use crate::io_threads::IoThreads;
 use crate::tls::TlsConfig;
 
@@ -46,6 +47,8 @@ pub struct Config {
     pub http_port: PortSetting,
     /// The certificates for TLS connections.
     pub tls: Option<TlsConfig>,
+    /// The sources of the secret and the password, which may change.
+    pub credentials: CredentialFiles,
     /// The directory of this node's data; created if missing.
     pub data: PathBuf,
     /// The node's limits and timeouts.

@@ -29,15 +29,17 @@ mod timer;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Event, FileOutcome, FileTask, Node, Now, Output};
+use flotilla_node::{Event, Node, Now, Output};
 use flotilla_raft::Time;
 
 use crate::allocator::release_empty_pages;
 use crate::backup::LaneEnd;
 use crate::clock::Clock;
 use crate::config::ServerError;
+use crate::credentials::Credentials;
 use crate::defragmentation::Defragmentation;
 use crate::dump::DumpWriter;
+use crate::file_tasks::FileTasks;
 use crate::frames::Frames;
 use crate::lane::files::Files;
 use crate::lane::job_threads::JobThreads;
@@ -62,9 +64,6 @@ const RELEASE_EVERY: Duration = Duration::from_secs(1);
 /// The time for which a turn handles the events that its own writes cause, before the lane polls
 /// again. Commands that run one by one cause such events for as long as their pipeline lasts.
 const FOLLOW_UP_MICROS: u64 = 1_000;
-
-/// The thread that writes configuration files.
-type FileWriter = Worker<Box<FileTask>, Result<FileOutcome, String>>;
 
 /// The event loop of one node, with everything that the loop drives.
 #[derive(Debug)]
@@ -96,7 +95,8 @@ pub(crate) struct Lane {
     /// The earliest time of the next release of unused memory.
     release_at: Instant,
     defragmentation: Defragmentation,
-    file_writer: Option<FileWriter>,
+    file_tasks: Option<FileTasks>,
+    credentials: Credentials,
     dump_writer: DumpWriter,
     opening: Option<Opening>,
     tls_switch: Option<TlsSwitch>,
@@ -107,6 +107,7 @@ impl Lane {
     pub(crate) fn run(mut self, stop_wait: Duration) -> Result<(), ServerError> {
         // Measure first, so that the first message to other nodes names this node's file system.
         self.measure(Instant::now());
+        self.credentials.offer_if_due(&mut self.node, Instant::now());
         self.finish_turn(self.clock.now())?;
         while !self.shared.is_stopping() {
             if let Some(opening) = &self.opening
@@ -280,8 +281,8 @@ impl Lane {
             self.node.finish_disk_probe(now);
         }
         self.dump_writer.poll(&mut self.node, &mut self.network)?;
-        while let Some(outcome) = self.file_writer.as_ref().map_or(Ok(None), Worker::take)? {
-            self.node.finish_file_task(outcome);
+        if let Some(tasks) = &self.file_tasks {
+            tasks.collect(&mut self.node)?;
         }
         self.notify_written(now);
         while let Some(event) = self.files.next_event(&mut self.frames)? {

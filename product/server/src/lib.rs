@@ -23,13 +23,13 @@
 //! | jobs (up to one for each core) | commands on many elements, for which only their own shard waits; the tables of a snapshot |
 //! | script | scripts that may run until a client kills them |
 //! | search (up to one for each core) | scans of vectors and merges of long results, for which no shard waits |
-//! | settings writer | the files of `CONFIG REWRITE` and `ACL SAVE`, if the node has such files |
+//! | file tasks | the files of `CONFIG` and `ACL`, if the node has such files |
 //! | dump writer | the RDB file of a save |
 //! | relay (two for each) | copying bytes between a tool and another node |
 //! | admin | health checks, status, metrics and the page; copies of shards for backups |
 //! | disk probe | a sync now and then while the log is idle, which shows a slow or hung disk |
 //! | resolver | one lookup of a host name per thread |
-//! | certificates | reloading TLS certificates when their files change |
+//! | credentials | reading the TLS files, the secret and the password when they change |
 //! | signals, watchdog | clean shutdown; ending a process whose lane is stuck |
 //!
 //! # Invariants
@@ -47,8 +47,10 @@ mod clock;
 mod config;
 mod connection;
 mod crash_file;
+mod credentials;
 mod defragmentation;
 mod dump;
+mod file_tasks;
 mod frames;
 mod helper;
 mod http_log;
@@ -69,6 +71,7 @@ mod process;
 mod process_setup;
 mod read_ahead;
 mod recovering;
+mod reloading;
 mod shared_state;
 mod space;
 mod start;
@@ -88,14 +91,15 @@ mod threads;
 
 pub use clock::wall_ms;
 pub use config::{Config, ConfigFiles, Listening, PortSetting, ServerError};
+pub use credentials::{CredentialFiles, read_secrets};
 pub use flotilla_address::{is_local, resolve};
 pub use flotilla_disk::create_durably;
 pub use flotilla_node::{
     Cause, FileOutcome, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel,
     MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, Renames,
     ReplicaStatus, SENTINEL_MASTER_NAME, SETTINGS, Serve, Setting, SettingScope, ShardStatus,
-    Startup, Status, Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit, top,
-    with_all_channels,
+    Startup, Status, TLS_FILES, Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit,
+    top, with_all_channels,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use io_threads::IoThreads;
@@ -107,6 +111,7 @@ pub use ports::{
 };
 pub use process::run;
 pub use process_setup::{create_private_files, ignore_stray_signals, make_private};
+pub use reloading::{Reloading, read_small_file};
 pub use text_log::{LogFormat, LogTarget, log_line, log_to, start_log, warn};
 pub use timestamp::utc;
 pub use tls::{

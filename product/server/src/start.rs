@@ -20,15 +20,17 @@ use flotilla_address::listening_ip;
 use flotilla_disk::{DirectoryLock, WriteMode, overwrite_in_place};
 use flotilla_node::crash_notes::CrashNotes;
 use flotilla_node::{
-    Boot, BootError, FORMER_DISK_IS_LOST, FileTask, FirstUsers, Job, Node, Options as NodeOptions,
-    PortKind, Secrets,
+    Boot, BootError, FORMER_DISK_IS_LOST, FirstUsers, Job, Node, Options as NodeOptions, PortKind,
+    Secrets,
 };
 use flotilla_storage::{Options as StorageOptions, RecoverError, RecoveredLane, Recovery};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::clock::Clock;
-use crate::config::{Config, ConfigFiles, ServerError};
+use crate::config::{Config, ServerError};
 use crate::crash_file::CrashFile;
+use crate::credentials::Credentials;
+use crate::file_tasks::FileTasks;
 use crate::frames::Frames;
 use crate::job_pool::{JobPool, job_threads};
 use crate::lane::{Lane, Parts};
@@ -65,7 +67,7 @@ pub(crate) fn run_node(
     memory: Option<Memory>,
 ) -> Result<(), ServerError> {
     let address = own_address(config)?;
-    let tls = config.tls.clone().map(Tls::read).transpose()?.map(Arc::new);
+    let tls = read_tls(config)?;
     if let Some(tls) = &tls {
         network.enable_tls(Arc::clone(tls));
     }
@@ -131,6 +133,8 @@ pub(crate) fn run_node(
     report_recovery(&lane);
     // Create the node first, so that data which the node rejects stays unmodified.
     let (crash_file, notes) = CrashFile::read(&config.data, lane.fresh);
+    let credentials = Credentials::resume(config, tls.clone());
+    let config = &with_credentials(config, &credentials);
     let node = start_node(config, address, &ports, &probe, lane, Arc::clone(&notes), clock)?;
     crash_file.begin(&notes);
     let log = recovery.begin(&mut disk.for_start()).map_err(failed)?;
@@ -157,16 +161,10 @@ pub(crate) fn run_node(
     let is_stale = opened.elapsed() > BACKLOG_AGE_MAX;
     accept_clients(config, ports, unix_socket, is_stale, &mut network)
         .map_err(ServerError::system("can't accept connections"))?;
-    let write_files = |files: Arc<dyn ConfigFiles>| {
-        let write = move |task: Box<FileTask>| Some(files.run(&task));
-        Worker::start("settings writer", network.waker(), write)
-    };
-    let file_writer = config.files.clone().map(write_files).transpose()?;
+    let file_tasks = FileTasks::start(config, tls.clone(), network.waker())?;
     let dump_writer = dump::DumpWriter::start(config, &network)?;
     let opening = Opening::begin(config, &mut network);
-    if let Some(tls) = &tls {
-        tls.watch()?;
-    }
+    credentials.watch(&config.data)?;
     start_watchdog(&shared)?;
     // A turn of half an election timeout may already cause elections.
     let late_micros = config.options.election_timeout_ms * 1_000 / 2;
@@ -189,7 +187,8 @@ pub(crate) fn run_node(
         memory,
         publishes,
         late_micros,
-        file_writer,
+        file_tasks,
+        credentials,
         dump_writer,
         opening,
         tls_switch: TlsSwitch::begin(config, tls.as_ref()),
@@ -197,6 +196,30 @@ pub(crate) fn run_node(
     let outcome = Lane::new(parts).run(config.stop_wait);
     crash_file.end();
     outcome
+}
+
+/// Reads the TLS files, if there are any. Fails if the node has peers, and could link to none.
+fn read_tls(config: &Config) -> Result<Option<Arc<Tls>>, ServerError> {
+    let Some(files) = config.tls.clone() else { return Ok(None) };
+    let own = config.layout.address(config.me).unwrap_or_default();
+    let tls = Tls::read(files, own)?;
+    let seeds = config.options.serve.iter().flat_map(|serve| &serve.seeds);
+    if config.layout.nodes.iter().chain(seeds).any(|node| node != own) {
+        tls.check_links()?;
+    }
+    Ok(Some(Arc::new(tls)))
+}
+
+/// Returns the configuration with the password in force, and with the TLS files as settings.
+fn with_credentials(config: &Config, credentials: &Credentials) -> Config {
+    let mut config = config.clone();
+    let options = &mut config.options;
+    options.password = credentials.password().or(options.password);
+    for (name, path) in config.tls.iter().flat_map(TlsConfig::settings) {
+        let path = path.display().to_string();
+        options.startup.settings.entry(name.to_owned()).or_insert(path);
+    }
+    config
 }
 
 /// Hands the client ports and the Unix socket to the network. With `is_stale`, first closes the

@@ -4,11 +4,11 @@
 //! tells them apart, since no RESP or HTTP request begins like a handshake. The node itself is
 //! unaware of TLS: a connection's [session](session::Session) sits between the socket and the node.
 //!
-//! The files are checked every few seconds, and reloaded when they have changed. Open connections
-//! keep their original certificates.
+//! The files are reloaded when they change (`credentials.rs`). Open connections keep their original
+//! certificates.
 //!
-//! Invariant: new connections get a complete and consistent set of certificates and keys;
-//! inconsistent files are reported and change nothing.
+//! Invariant: changed files replace those in force only if new connections work no worse with them
+//! (`tls/fitness.rs`).
 //!
 //! The nodes' authorities (`--tls-ca`) decide about links. The line `(none)` in their file lets a
 //! running cluster switch to TLS, node by node:
@@ -26,22 +26,22 @@ mod advice;
 mod certificates;
 mod ciphers;
 mod client;
+mod fitness;
 mod session;
 mod test_authority;
 #[cfg(test)]
 pub(crate) mod tests;
 mod verifier;
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
+
+use flotilla_node::{Proofs, Rotation, TLS_FILES};
+use rustls::pki_types::ServerName;
 
 use crate::config::ServerError;
+use crate::reloading::Reloading;
 use crate::sync::atomic::{AtomicBool, Ordering};
-use crate::sync::{Mutex, thread};
-use crate::text_log::{Level, log_line};
-use crate::worker::spawn;
 
 pub(crate) use certificates::Certificates;
 pub use certificates::install_tls_provider;
@@ -51,10 +51,6 @@ pub use client::{TlsClient, TlsStream};
 pub(crate) use session::{Session, Stage};
 pub use test_authority::Authority;
 pub use verifier::Trust;
-
-/// The interval between checks of the files. Changed files are reloaded once two checks agree,
-/// since a certificate and its key are written one after the other.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// A node's TLS configuration. All files are in the PEM format.
 #[derive(Clone, Debug)]
@@ -94,113 +90,99 @@ impl TlsConfig {
         self.nodes_ca.is_some() && self.plain_links != PlainLinks::Never
     }
 
+    /// The files that `CONFIG SET` changes, each with the name of its setting.
+    pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
+        TLS_FILES
+            .into_iter()
+            .zip([&self.certificate, &self.key].into_iter().chain(&self.clients_ca))
+    }
+
     /// Returns all configured files.
     fn files(&self) -> impl Iterator<Item = &PathBuf> {
-        let authorities = self.nodes_ca.iter().chain(&self.clients_ca);
-        [&self.certificate, &self.key].into_iter().chain(authorities)
+        self.settings().map(|(_, file)| file).chain(&self.nodes_ca)
     }
 
-    /// Returns a value that changes when any of the files does; `None` while a file is missing.
-    fn versions(&self) -> Option<FileVersions> {
-        let versions = |file| {
-            let about = std::fs::metadata(file).ok()?;
-            Some((about.ino(), about.size(), about.mtime(), about.mtime_nsec()))
-        };
-        self.files().map(versions).collect()
-    }
-}
-
-/// The inode, size and modification time of each file.
-type FileVersions = Vec<(u64, u64, i64, i64)>;
-
-/// Decides when to reload the files.
-#[derive(Debug)]
-struct Watch {
-    /// The state of the files when they were last read.
-    read: Option<FileVersions>,
-    /// The state of the files at the last check.
-    seen: Option<FileVersions>,
-}
-
-impl Watch {
-    /// Records a check that has found the files in the state `now`, and returns whether to reload.
-    /// Missing files are expected to reappear.
-    fn is_due(&mut self, now: Option<FileVersions>) -> bool {
-        let is_stable = now.is_some() && now == self.seen;
-        self.seen = now;
-        let due = is_stable && self.seen != self.read;
-        if due {
-            self.read.clone_from(&self.seen);
-        }
-        due
+    /// Reads the files of the node at `host`, and follows them.
+    fn follow(self, host: ServerName<'static>) -> Result<Reloading<Certificates>, String> {
+        Reloading::read("TLS files", self.files().cloned().collect(), move |in_force| {
+            let read = Certificates::read(&self, &host)?;
+            in_force.map_or(Ok(()), |in_force| read.check_against(in_force))?;
+            Ok(read)
+        })
     }
 }
 
 /// A node's current certificates, loaded from files.
 #[derive(Debug)]
 pub(crate) struct Tls {
+    /// The configuration of the start. [`Certificates`] has the present paths.
     config: TlsConfig,
-    /// The state of the files when they were first read.
-    first: Option<FileVersions>,
-    current: Mutex<Arc<Certificates>>,
+    /// The name by which other nodes dial this one.
+    host: ServerName<'static>,
+    pub(crate) certificates: Reloading<Certificates>,
     /// Whether the switch of [`PlainLinks::DuringSwitch`] has ended.
     has_switched: AtomicBool,
 }
 
 impl Tls {
-    /// Reads the files.
-    pub(crate) fn read(config: TlsConfig) -> Result<Self, ServerError> {
-        // The versions come first, so that a change during the read causes a reload.
-        let first = config.versions();
-        let current = Certificates::read(&config).map_err(ServerError::Tls)?;
-        let current = Mutex::new(Arc::new(current));
-        Ok(Self { config, first, current, has_switched: AtomicBool::new(false) })
+    /// Reads the files of the node at `address`, which is `host:port`.
+    pub(crate) fn read(config: TlsConfig, address: &str) -> Result<Self, ServerError> {
+        let host = server_name(address).map_err(|error| {
+            ServerError::Tls(format!("no certificate can name {address}: {error}"))
+        })?;
+        let certificates = config.clone().follow(host.clone()).map_err(ServerError::Tls)?;
+        Ok(Self { config, host, certificates, has_switched: AtomicBool::new(false) })
+    }
+
+    /// Fails if the node needs TLS on links, and no such link would work.
+    pub(crate) fn check_links(&self) -> Result<(), ServerError> {
+        match self.current().failure_of_links(&self.host) {
+            Some(reason) if self.requires_certified_links() => Err(ServerError::Tls(reason)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the files of a `CONFIG SET`, without putting them in force.
+    pub(crate) fn read_other_files(
+        &self,
+        paths: &[(&str, PathBuf)],
+    ) -> Result<Reloading<Certificates>, String> {
+        let in_force = self.current();
+        let mut config = in_force.config.clone();
+        // The CAs of clients have no effect unless clients need certificates.
+        let files =
+            [&mut config.certificate, &mut config.key].into_iter().chain(&mut config.clients_ca);
+        for (name, file) in TLS_FILES.into_iter().zip(files) {
+            if let Some((_, path)) = paths.iter().find(|(given, _)| *given == name) {
+                file.clone_from(path);
+            }
+        }
+        // The read of a pipe might never end.
+        if let Some(other) = config.files().find(|file| !file.is_file()) {
+            return Err(format!("{} is missing, or no regular file", other.display()));
+        }
+        let read = config.follow(self.host.clone())?;
+        read.in_force().check_against(&in_force)?;
+        Ok(read)
     }
 
     /// Returns the certificates for a new connection.
     pub(crate) fn current(&self) -> Arc<Certificates> {
-        Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
+        self.certificates.in_force()
     }
 
-    /// Starts a thread that reloads the files when they change.
-    pub(crate) fn watch(self: &Arc<Self>) -> Result<(), ServerError> {
-        let tls = Arc::clone(self);
-        let mut watch = Watch { read: self.first.clone(), seen: None };
-        spawn("certificates", move || {
-            loop {
-                thread::sleep(CHECK_EVERY);
-                if watch.is_due(tls.config.versions()) {
-                    tls.reload();
-                }
+    /// Describes the certificates in force and changed ones, for the comparison with the peers.
+    pub(crate) fn rotation(&self, changed: Option<&Certificates>) -> Rotation {
+        let proofs = |certificates: &Certificates| {
+            let mut proofs = certificates.fitness.proofs.clone();
+            // After a failed handshake, such a node links without TLS.
+            if self.plain_links() != PlainLinks::Never || certificates.plain_line.is_some() {
+                proofs.shown.push(Proofs::NONE);
+                proofs.accepted.push(Proofs::NONE);
             }
-        })
-    }
-
-    /// Reloads the files. Keeps the previous certificates if the files can't be used, or if only
-    /// the new certificate has expired.
-    fn reload(&self) {
-        match Certificates::read(&self.config) {
-            Ok(new) if new.has_expired() && !self.current().has_expired() => log_line(
-                Level::Warning,
-                format_args!(
-                    "the certificate {} has expired: replace it; new connections get the \
-                     previous certificates",
-                    self.config.certificate.display()
-                ),
-            ),
-            Ok(new) => {
-                *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
-                let file = self.config.certificate.display();
-                log_line(
-                    Level::Info,
-                    format_args!("new connections get the new certificate {file}"),
-                );
-            }
-            Err(reason) => log_line(
-                Level::Warning,
-                format_args!("{reason}; new connections get the previous certificates"),
-            ),
-        }
+            proofs
+        };
+        Rotation { in_force: proofs(&self.current()), changed: changed.map(proofs) }
     }
 
     /// Whether TLS clients must present a certificate.

@@ -284,11 +284,12 @@ impl ClusterView {
 
     /// Whether the cluster is healthy, so that any one node may be stopped. Each node must answer,
     /// be ready and have space. Each shard must have a leader, and each replica must have caught
-    /// up. No move may be in progress.
+    /// up. No move may be in progress, and each node's credentials must allow a restart.
     pub(crate) fn is_well(&self) -> bool {
         !self.cluster.is_empty()
             && self.moves.is_empty()
             && self.counts_on_all()
+            && !self.health.findings.iter().any(|it| it.cause.prevents_restart())
             && self.nodes.iter().all(|node| node.up && node.ready)
             && !self.nodes.iter().any(|node| node.disk_full || node.memory_full)
             && self.shards.iter().all(|shard| {

@@ -26,8 +26,8 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Parser as _;
 use flotilla_cli::login::Login;
 use flotilla_server::{
-    Config, LinkSecrets, Listening, LogLevel, PasswordHash, PortSetting, Serve, Startup,
-    is_known_nearby, log_line, record_files,
+    Config, CredentialFiles, LinkSecrets, Listening, LogLevel, PasswordHash, PortSetting, Serve,
+    Startup, is_known_nearby, log_line, record_files,
 };
 use rustix::fs::{FlockOperation, flock};
 
@@ -179,6 +179,7 @@ fn private(config: &Config, address: &str, password: &str) -> anyhow::Result<Con
         tls: None,
         listening: Listening::default(),
         files: None,
+        credentials: CredentialFiles::default(),
         // As in Redis, `maxmemory` does not limit the load: the importer shares the process, and a
         // cache evicts afterwards.
         max_memory: config

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use flotilla_server::{ConfigFiles, FileOutcome, FileTask, PasswordHash, Setting};
+use flotilla_server::{ConfigFiles, FileOutcome, FileTask, PasswordHash, Setting, TLS_FILES};
 
 use super::syntax::{Directive, decoded, line_of, read_users, words_of};
 use crate::settings::rewrite::rewrite;
@@ -57,7 +57,9 @@ impl RedisFiles {
     fn lines(&self, settings: &BTreeMap<&str, String>, users: &[u8]) -> Lines {
         let mut lines = self.of_flags.clone();
         for (name, value) in settings {
-            let line = line_of(name, value.split(' ').map(str::as_bytes));
+            // A path is one word, whatever spaces it has.
+            let words_max = if TLS_FILES.contains(name) { 1 } else { usize::MAX };
+            let line = line_of(name, value.splitn(words_max, ' ').map(str::as_bytes));
             lines.insert((*name).to_owned(), vec![line]);
         }
         if self.acl.is_none() {
@@ -89,6 +91,7 @@ impl ConfigFiles for RedisFiles {
             FileTask::Users(users) => {
                 rewrite(self.acl.as_ref().ok_or("there is no ACL file")?, |_| Ok(users.clone()))
             }
+            FileTask::Tls(_) => unreachable!("the server reads TLS files itself"),
         }
     }
 }

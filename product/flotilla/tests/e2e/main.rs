@@ -43,6 +43,7 @@ mod ranges;
 mod redis_server;
 mod released;
 mod resending;
+mod rotation;
 mod search_manual;
 mod search_replies;
 mod sentinel;

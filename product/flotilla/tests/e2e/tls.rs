@@ -36,7 +36,7 @@ impl Covered {
         self.directory.path().join(name)
     }
 
-    /// Starts a node with a certificate of this authority.
+    /// Starts a node with this authority and its certificate.
     fn start(&mut self, node: u16, authority: &str) {
         let port = |node| self.ports.first() + node;
         let nodes: Vec<_> =
@@ -45,7 +45,7 @@ impl Covered {
         command.args(["run", "127.0.0.1", &port(node).to_string()]);
         command.arg(format!("[[{}]]", nodes.join(", ")));
         command.arg("--data").arg(self.path(&format!("data-{node}")));
-        command.arg("--tls-only").arg("--tls-ca").arg(self.path("nodes-ca.pem"));
+        command.arg("--tls-only").arg("--tls-ca").arg(self.path(&format!("{authority}-ca.pem")));
         command.arg("--tls-clients-ca").arg(self.path("others-ca.pem"));
         command.arg("--tls-cert").arg(self.path(&format!("{authority}.pem")));
         command.arg("--tls-key").arg(self.path(&format!("{authority}-key.pem")));

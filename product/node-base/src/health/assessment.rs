@@ -39,6 +39,8 @@ pub struct Observations<'a> {
     pub leaders: BTreeMap<ShardId, NodeId>,
     /// The slow nodes and the slow or dead links of the last seconds.
     pub lasting: &'a [Finding],
+    /// The faults of the nodes' certificates, secrets and passwords.
+    pub credentials: Vec<Finding>,
 }
 
 /// A peer's silence.
@@ -65,7 +67,9 @@ impl Observations<'_> {
         let leaderless_shards: Vec<u32> = leaderless.map(|shard| shard.0).collect();
         let lacks_majority =
             tolerance.as_ref().is_some_and(|tolerance| !tolerance.stopped_shards.is_empty());
-        let state = if is_cut_off || lacks_majority || !leaderless_shards.is_empty() {
+        let lacks_service = is_cut_off || lacks_majority || !leaderless_shards.is_empty();
+        let is_refused = findings.iter().any(|it| it.cause == Cause::CertificateInvalid);
+        let state = if lacks_service || is_refused {
             HealthState::Failing
         } else if !findings.is_empty() {
             HealthState::Degraded
@@ -128,6 +132,7 @@ impl Observations<'_> {
         }
         findings.extend(self.unfit_nodes().into_iter().map(|node| self.unfit_replicas(node)));
         findings.extend(self.lasting.iter().filter(|finding| !self.is_explained(finding)).cloned());
+        findings.extend(self.credentials.iter().cloned());
         // The sort is stable and the first duplicate stays, so a hung sync hides a slow one.
         findings.sort_by_key(Finding::key);
         findings.dedup_by_key(|finding| finding.key());
@@ -226,11 +231,16 @@ impl Observations<'_> {
             let other_end_votes = self.members.voters_of(shard).contains(&NodeId(finding.node));
             finding.cause == Cause::CutOff && finding.peer == Some(node.0) && other_end_votes
         });
+        // A node with an invalid certificate votes only as long as its open links last.
+        let is_refused = self
+            .credentials
+            .iter()
+            .any(|finding| finding.node == node.0 && finding.cause == Cause::CertificateInvalid);
         Voter {
             node: node.0,
             zone: self.members.member(node).map_or("", |member| &member.site.zone),
             is_live: can_write && can_vote,
-            is_behind: unfit.is_some() || is_partitioned,
+            is_behind: unfit.is_some() || is_partitioned || is_refused,
         }
     }
 

@@ -89,7 +89,7 @@ pub enum HealthState {
     Well,
     /// All shards serve, but a node is sick.
     Degraded,
-    /// A shard has no majority, or no leader that this node hears.
+    /// A shard has no majority, or no leader that this node hears; or a certificate is invalid.
     Failing,
     /// Nothing is known to be wrong, but the node lacks reports.
     #[default]
@@ -134,7 +134,8 @@ struct FindingKey {
 }
 
 impl Finding {
-    fn new(node: NodeId, cause: Cause, evidence: impl Display) -> Self {
+    /// Creates a finding about a node.
+    pub fn new(node: NodeId, cause: Cause, evidence: impl Display) -> Self {
         let text = format!("node {node} {}: {evidence}", cause.claim());
         Self { node: node.0, cause, peer: None, text }
     }
@@ -192,6 +193,14 @@ pub enum Cause {
     /// The cluster follows a server, and its importer has stopped or lags. The node leads the shard
     /// in which the importer stores its progress.
     ImportBehind,
+    /// New TLS connections to the node fail, as after an expiry.
+    CertificateInvalid,
+    /// The node keeps its former TLS files, secret or password, which a restart would lose.
+    FilesRefused,
+    /// The node's certificate or a CA expires soon.
+    CertificateExpires,
+    /// The node's password differs from that of another node.
+    PasswordDiffers,
     /// The node is silent, and the observer can't see why.
     #[serde(other)]
     Unknown,
@@ -206,6 +215,11 @@ impl Cause {
     /// Whether the cause is one of a node that does not answer.
     pub fn is_silence(self) -> bool {
         matches!(self, Self::Down | Self::Hung | Self::CutOff | Self::Unknown)
+    }
+
+    /// Whether the node runs, but could not link to its peers again after a restart.
+    pub fn prevents_restart(self) -> bool {
+        matches!(self, Self::CertificateInvalid | Self::FilesRefused)
     }
 
     /// The words after "node 1" in a finding.
@@ -227,6 +241,10 @@ impl Cause {
             Self::Unbalanced => ("unbalanced", "has too large a share"),
             Self::ArchiveBehind => ("archive_behind", "sees an archive that is behind"),
             Self::ImportBehind => ("import_behind", "sees an import that is behind"),
+            Self::CertificateInvalid => ("certificate_invalid", "has an invalid certificate"),
+            Self::FilesRefused => ("files_refused", "refuses changed files"),
+            Self::CertificateExpires => ("certificate_expires", "has a certificate that expires"),
+            Self::PasswordDiffers => ("password_differs", "has another password"),
             Self::Unknown => ("unknown", "is out of reach"),
         }
     }

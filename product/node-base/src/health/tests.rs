@@ -72,8 +72,15 @@ impl Three {
         let silences = causes_of_silence.map(|cause| Silence { cause, micros: SECOND });
         let silent = NODES.into_iter().filter(|it| !hears(it)).zip(silences).collect();
         let leaders = BTreeMap::from([0, 1].map(|shard| (ShardId(shard), NODES[0])));
-        let seen =
-            Observations { me: NODES[0], members: &members, reports, silent, leaders, lasting };
+        let seen = Observations {
+            me: NODES[0],
+            members: &members,
+            reports,
+            silent,
+            leaders,
+            lasting,
+            credentials: Vec::new(),
+        };
         (seen.assess(), better)
     }
 

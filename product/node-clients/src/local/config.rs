@@ -18,7 +18,7 @@ use flotilla_resp::encode;
 use super::{Change, NodeAction, View, error_about, ok};
 use crate::connection::Client;
 use crate::settings::Changed;
-use crate::settings::table::{MAX_MEMORY, PASSWORD, POLICY};
+use crate::settings::table::{MAX_MEMORY, PASSWORD, POLICY, Setting, TLS_FILES};
 use crate::users::UserChange;
 
 /// `CONFIG GET pattern [pattern …]`: a map of the parameters that match one of the patterns.
@@ -63,8 +63,9 @@ pub struct Reconfigured {
 /// `CONFIG SET parameter value [parameter value …]`. If any value is invalid, sets none. An
 /// immutable parameter may be set to its current value.
 ///
-/// With a password or a policy, the reply of the meta shard replaces the `OK` from here. If that
-/// write fails, the node restores its own settings (`config_rollback.rs`).
+/// With a password or a policy, the reply of the meta shard replaces the `OK` from here, and with
+/// TLS files that of the driver. After a failure, the node restores its own settings
+/// (`config_rollback.rs`).
 pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let (pairs, rest) = words.as_chunks::<2>();
@@ -76,6 +77,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
     let mut changes = Reconfigured::default();
     let mut users = None;
     let mut policy = None;
+    let mut tls_files = Vec::new();
     for (position, [name, value]) in pairs.iter().enumerate() {
         let known = table.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         let Some((known, present)) = known else {
@@ -97,6 +99,8 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
             let rules = vec![b"resetpass".to_vec(), rule];
             users = Some(UserChange::Set { name: DEFAULT.to_vec(), rules });
             Ok(())
+        } else if let Some(file) = Setting::find(known).filter(|it| TLS_FILES.contains(&it.name)) {
+            file.read(&String::from_utf8_lossy(value)).map(|path| tls_files.push((file.name, path)))
         } else if let Some(read) = view.settings().read(known, value) {
             read.map(|changed| changes.settings.push(changed))
         } else if value.eq_ignore_ascii_case(present.as_bytes()) {
@@ -122,16 +126,18 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
         encode::error(out, format!("ERR CONFIG SET failed ({about}) - {reason}"));
         return Change::default();
     }
-    // Each is a write of its own to the meta shard, and the client can wait for only one.
-    if users.is_some() && policy.is_some() {
-        encode::error(
-            out,
-            "ERR CONFIG SET failed - set requirepass and maxmemory-policy one by one",
-        );
+    let file = (!tls_files.is_empty()).then(|| Box::new(FileTask::Tls(tls_files)));
+    // Each has a reply of its own, and the client can wait for only one.
+    let awaited =
+        [(users.is_some(), PASSWORD), (policy.is_some(), POLICY), (file.is_some(), "TLS files")];
+    let awaited: Vec<&str> = awaited.iter().filter(|(is_set, _)| *is_set).map(|it| it.1).collect();
+    if awaited.len() > 1 {
+        let names = awaited.join(" and ");
+        encode::error(out, format!("ERR CONFIG SET failed - set {names} one by one"));
         return Change::default();
     }
     ok(out);
-    Change { users, policy, ..NodeAction::Reconfigure(changes).into() }
+    Change { users, policy, file, ..NodeAction::Reconfigure(changes).into() }
 }
 
 /// `CONFIG REWRITE`. The reply comes when the driver has written the file.

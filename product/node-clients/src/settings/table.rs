@@ -92,6 +92,9 @@ pub(crate) const PASSWORD: &str = "requirepass";
 pub(crate) const POLICY: &str = "maxmemory-policy";
 pub(crate) const PROTECTED_MODE: &str = "protected-mode";
 pub(crate) const SAVE: &str = "save";
+/// The settings of the start that `CONFIG SET` changes too: the certificate, its key, and the CAs
+/// of clients. The driver reads these files.
+pub const TLS_FILES: [&str; 3] = ["tls-cert-file", "tls-key-file", "tls-ca-cert-file"];
 pub(super) const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
 const COUNT: ValueType = Integer(0, i64::MAX);
@@ -226,11 +229,14 @@ pub static SETTINGS: &[Setting] = &[
     start("shutdown-on-sigterm", "The same for SIGTERM"),
     start("supervised", "With systemd, or auto under systemd, the node does not daemonize [no]"),
     start("tls-auth-clients", "Whether TLS clients need a certificate: yes, no, optional [yes]"),
-    start("tls-ca-cert-file", "CA certificates for clients").with_flag("tls-clients-ca"),
-    start("tls-cert-file", "Certificate of the node").with_flag("tls-cert"),
+    start("tls-ca-cert-file", "CA certificates for clients; CONFIG SET changes it too")
+        .with_flag("tls-clients-ca"),
+    start("tls-cert-file", "Certificate of the node; CONFIG SET changes it too")
+        .with_flag("tls-cert"),
     start("tls-ciphers", "Allowed ciphers of TLS 1.2, as a cipher list of OpenSSL [all]"),
     start("tls-ciphersuites", "Allowed cipher suites of TLS 1.3 [all]"),
-    start("tls-key-file", "Private key of the node").with_flag("tls-key"),
+    start("tls-key-file", "Private key of the node; CONFIG SET changes it too")
+        .with_flag("tls-key"),
     start("tls-port", "Port that accepts only TLS [0, no TLS]"),
     start("tls-protocols", "Allowed versions of TLS [TLSv1.2 TLSv1.3]"),
     start("unixsocket", "Path of a Unix socket to listen on"),

@@ -41,6 +41,7 @@ impl Overview<'_> {
             silent: silent.collect(),
             leaders: leaders.collect(),
             lasting: &io.health.lasting,
+            credentials: self.cluster.credential_findings(facts, io),
         }
         .assess()
     }

@@ -60,6 +60,17 @@ impl Unstored {
                     *user = changed.unwrap_or_else(|_| User::new(DEFAULT));
                 }
             }
+            FirstUsers::ChangedPassword { former, new } => {
+                let built_in = || User::unlimited(DEFAULT, Some(*former));
+                let user = stored.entry(DEFAULT.to_vec()).or_insert_with(built_in);
+                // Only a password that the user has can be removed.
+                let rules = [("#", former), ("!", former), ("#", new)];
+                let rules = rules.map(|(sign, password)| format!("{sign}{}", password.hex()));
+                // A user without room for one more password stays as it is.
+                if let Ok(changed) = user.with_rules(rules.iter().map(String::as_bytes)) {
+                    *user = changed;
+                }
+            }
         }
     }
 }
@@ -84,7 +95,7 @@ impl Acl {
         let rules: Vec<_> = wanted.iter().map(|(name, user)| (name, user.rules())).collect();
         let is_gone = |name: &&Vec<u8>| match &first.users {
             FirstUsers::All(users) => users.find(name).is_none(),
-            FirstUsers::Password(_) => false,
+            FirstUsers::Password(_) | FirstUsers::ChangedPassword { .. } => false,
         };
         let deleted = stored.keys().filter(is_gone).map(|name| MetadataChange::Delete(name));
         let set = rules.iter().map(|(name, rules)| MetadataChange::Set(name, rules));
@@ -120,8 +131,7 @@ impl Acl {
         match self.unstored.as_ref().map(|first| first.progress) {
             Some(Progress::Stored { base }) if self.version > base => {
                 self.unstored = None;
-                // `apply` skips a version that is in force already.
-                self.version = base;
+                self.is_outdated = true;
                 true
             }
             _ => false,

@@ -6,10 +6,12 @@
 //! wait ([`revocations`]).
 //!
 //! A node's start may name users or a password, which can differ from the stored ones:
-//! [`first_users`] and [`reset`] settle that. The ACL log is local to the node, and only in memory.
+//! [`first_users`] and [`reset`] settle that, and [`changed_password`] follows the password file.
+//! The ACL log is local to the node, and only in memory.
 //! `permissions.rs` drives this part, and carries out what it returns.
 
 pub(crate) mod audit;
+mod changed_password;
 mod changes;
 mod claims;
 mod first_users;
@@ -42,6 +44,8 @@ pub struct Acl {
     version: u64,
     /// Whether `users` are exactly the stored users of `version`, and not those of the start.
     are_stored_users: bool,
+    /// Whether `users` lack a change of `unstored`.
+    is_outdated: bool,
     /// This node's changes in flight, by request number.
     changes: BTreeMap<u64, PendingChange>,
     /// The former rules of the changed users that no client of this node has asked for
@@ -49,8 +53,10 @@ pub struct Acl {
     unclaimed: Unclaimed<Option<Arc<User>>>,
     /// The progress with the password of this start.
     first_password: FirstPassword,
-    /// The users of this start, until the meta shard has them.
+    /// The users of this start or of a changed password, until the meta shard has them.
     unstored: Option<Unstored>,
+    /// The changed password that waits no longer, until the driver has learned that.
+    settled_password: Option<PasswordHash>,
     log: AccessLog,
     secrets: Secrets,
 }
@@ -62,10 +68,12 @@ impl Acl {
             users: Arc::new(Users::new(password)),
             version: 0,
             are_stored_users: false,
+            is_outdated: false,
             changes: BTreeMap::new(),
             unclaimed: Unclaimed::default(),
             first_password: FirstPassword::Unchecked,
             unstored: None,
+            settled_password: None,
             log: AccessLog::default(),
             secrets,
         }

@@ -45,6 +45,7 @@ impl Acl {
         facts: &Facts,
         io: &mut Io,
         requests: &mut Requests,
+        has_changed_password: bool,
     ) {
         let is_due = match self.first_password {
             FirstPassword::Unchecked => true,
@@ -60,7 +61,7 @@ impl Acl {
             let user = self.users.default_user();
             let is_replaced = user.needs_no_password() || !user.accepts(&password);
             // The users of a configuration file replace the stored ones anyway (`first_users.rs`).
-            if is_replaced && facts.options.startup.users.is_none() {
+            if is_replaced && facts.options.startup.users.is_none() && !has_changed_password {
                 io.log(LogLine::warning(LogTopic::Access, HAS_NO_EFFECT));
             }
             return;

@@ -44,9 +44,11 @@ impl Acl {
     ) -> Vec<Revocation> {
         let version = metadata.version(MetadataKind::Users);
         let mut revocations = Vec::new();
-        if version <= self.version {
+        let is_due = version > self.version || (version == self.version && self.is_outdated);
+        if !is_due {
             return revocations;
         }
+        self.is_outdated = false;
         let (deleted, users) = self.differences(metadata);
         self.version = version;
         self.are_stored_users = self.unstored.is_none();

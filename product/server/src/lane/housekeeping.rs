@@ -27,6 +27,7 @@ impl Lane {
         self.housekept_at = now;
         self.frames.check_directory()?;
         self.tls_switch.take_if(|switch| switch.advance(&self.node, &mut self.network));
+        self.credentials.offer_if_due(&mut self.node, now);
         self.report_damage();
         self.feed_meters()?;
         self.measure(now);

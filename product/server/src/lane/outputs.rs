@@ -57,7 +57,7 @@ impl Lane {
                 self.shared.stop(&*self.network.waker());
             }
             Output::Notice(Notice::WriteFile(task)) => {
-                self.file_writer.as_ref().expect("a node with files has a writer").enqueue(task)?;
+                self.file_tasks.as_ref().expect("the node has files").enqueue(task)?;
             }
             Output::Notice(Notice::Save) => {
                 self.dump_writer.begin(&mut self.node, &mut self.network)?;

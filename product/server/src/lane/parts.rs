@@ -7,16 +7,18 @@ use flotilla_node::Node;
 
 use crate::backup::LaneEnd;
 use crate::clock::Clock;
+use crate::credentials::Credentials;
 use crate::defragmentation::Defragmentation;
 use crate::dump::DumpWriter;
+use crate::file_tasks::FileTasks;
 use crate::frames::Frames;
 use crate::helper::Helper;
 use crate::job_pool::JobPool;
+use crate::lane::Lane;
 use crate::lane::files::Files;
 use crate::lane::job_threads::JobThreads;
 use crate::lane::publisher::Publisher;
 use crate::lane::timer::Timer;
-use crate::lane::{FileWriter, Lane};
 use crate::memory::Memory;
 use crate::network::Network;
 use crate::opening::Opening;
@@ -63,8 +65,10 @@ pub(crate) struct Parts {
     pub(crate) publishes: bool,
     /// Half an election timeout, microseconds.
     pub(crate) late_micros: u64,
-    /// The thread for `CONFIG REWRITE`, `ACL SAVE` and `ACL LOAD`.
-    pub(crate) file_writer: Option<FileWriter>,
+    /// The thread for `CONFIG REWRITE`, `ACL SAVE` and their like.
+    pub(crate) file_tasks: Option<FileTasks>,
+    /// The TLS files, the secret and the password.
+    pub(crate) credentials: Credentials,
     /// The thread for `SAVE`.
     pub(crate) dump_writer: DumpWriter,
     /// The work that waits for the node's start.
@@ -94,7 +98,8 @@ impl Lane {
             memory,
             publishes,
             late_micros,
-            file_writer,
+            file_tasks,
+            credentials,
             dump_writer,
             opening,
             tls_switch,
@@ -119,7 +124,8 @@ impl Lane {
             is_turn_open: false,
             release_at: Instant::now(),
             defragmentation: Defragmentation::default(),
-            file_writer,
+            file_tasks,
+            credentials,
             dump_writer,
             opening,
             tls_switch,

@@ -19,7 +19,7 @@ pub(super) fn write(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     readers(report, to)?;
     sentinel(report, to)?;
     if let Some(at) = report.certificate_expires_at {
-        let help = "When the node's TLS certificate expires, seconds since 1970";
+        let help = "When the node's TLS certificate or a CA expires, seconds since 1970";
         to.gauge("flotilla_certificate_expiry_seconds", help, at)?;
     }
     times(report, to)

@@ -18,13 +18,13 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use flotilla_node::NO_PROOF;
+use flotilla_node::{NO_PROOF, Trouble};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::ring::{self, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -32,8 +32,10 @@ use rustls::{ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocol
 use yasna::{BERReader, parse_der};
 
 use super::advice::{VERSION_1, explain};
+use super::fitness::{Examinee, Fitness};
 use super::{TlsCiphers, TlsConfig};
 use crate::clock::wall_ms;
+use crate::reloading::read_small_file;
 use crate::text_log::{Level, log_line};
 
 /// The TLS configurations for new connections.
@@ -48,8 +50,9 @@ pub(crate) struct Certificates {
     /// The position of the line [`NO_PROOF`] among the lines of the nodes' authorities, if present.
     /// That line allows links without TLS, and at position 0 this node also dials without TLS.
     pub(super) plain_line: Option<usize>,
-    /// The earliest expiry in the node's certificate chain, seconds since 1970.
-    expires_at: Option<i64>,
+    /// The paths of the files.
+    pub(super) config: TlsConfig,
+    pub(super) fitness: Fitness,
 }
 
 /// The configurations for both sides of a link.
@@ -66,8 +69,8 @@ pub(super) struct Links {
 pub(super) const LINK: &[u8] = b"flotilla-link";
 
 impl Certificates {
-    /// Reads all files; an error names the one that is wrong.
-    pub(super) fn read(config: &TlsConfig) -> Result<Self, String> {
+    /// Reads all files of the node at `host`; an error names the one that is wrong.
+    pub(super) fn read(config: &TlsConfig, host: &ServerName<'static>) -> Result<Self, String> {
         let own = Identity::read(&config.certificate, &config.key)?;
         let roots = |file: &PathBuf| read_authorities(file).map(Arc::new);
         let clients_ca = config.clients_ca.as_ref().map(roots).transpose()?;
@@ -76,21 +79,41 @@ impl Certificates {
         let accept = |needs_certificate| {
             own.accept(client_verifier(clients_ca.as_ref(), needs_certificate)?, &config.ciphers)
         };
-        let read = || -> Result<Self, Error> {
-            Ok(Self {
-                clients: Arc::new(accept(true)?),
-                http: Arc::new(accept(false)?),
-                links: nodes_ca.map(|nodes_ca| own.link(nodes_ca, &config.ciphers)).transpose()?,
-                plain_line,
-                expires_at: own.expires_at(),
-            })
+        let build = || -> Result<_, Error> {
+            let links = nodes_ca.map(|nodes_ca| own.link(nodes_ca, &config.ciphers)).transpose()?;
+            Ok((Arc::new(accept(true)?), Arc::new(accept(false)?), links))
         };
-        read().map_err(|error| {
+        let (clients, http, links) = build().map_err(|error| {
             let certificate = config.certificate.display();
             let key = config.key.display();
             let error = explain(&error);
             format!("the certificate {certificate} and the key {key} can't be used: {error}")
-        })
+        })?;
+        let examinee =
+            Examinee { config, host, chain: &own.chain, http: &http, links: links.as_ref() };
+        let fitness = examinee.examine(now_seconds())?;
+        Ok(Self { clients, http, links, plain_line, config: config.clone(), fitness })
+    }
+
+    /// Fails if more new connections would fail with these files than with those in force.
+    pub(super) fn check_against(&self, in_force: &Self) -> Result<(), String> {
+        let harm_in_force = in_force.fitness.defect_at(now_seconds()).map(|defect| defect.harm);
+        match self.fitness.defect_at(now_seconds()) {
+            Some(defect) if Some(defect.harm) > harm_in_force => Err(defect.reason),
+            _ => Ok(()),
+        }
+    }
+
+    /// The reason why no link of the node at `host` would work now. Links outlast an expired CA.
+    pub(super) fn failure_of_links(&self, host: &ServerName<'static>) -> Option<String> {
+        let error = self.links.as_ref()?.try_with_itself(host, now_seconds()).err()?;
+        let defect = self.fitness.defect_at(now_seconds());
+        Some(defect.map_or_else(|| explain(&error), |defect| defect.reason))
+    }
+
+    /// The present finding for the health.
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        self.fitness.trouble_at(now_seconds())
     }
 
     /// Returns the configuration for the HTTP port.
@@ -98,16 +121,14 @@ impl Certificates {
         Arc::clone(&self.http)
     }
 
-    /// Returns when the node's certificate chain expires, seconds since 1970.
+    /// Returns when the node's certificate chain or a CA expires, seconds since 1970.
     pub(crate) fn expires_at(&self) -> Option<i64> {
-        self.expires_at
+        Some(self.fitness.expires_at).filter(|at| *at < i64::MAX)
     }
+}
 
-    /// Whether a certificate of the node's chain has expired, by the wall clock.
-    pub(super) fn has_expired(&self) -> bool {
-        let now = i64::try_from(wall_ms() / 1_000).unwrap_or(i64::MAX);
-        self.expires_at.is_some_and(|at| at < now)
-    }
+fn now_seconds() -> i64 {
+    (wall_ms() / 1_000) as i64
 }
 
 /// A certificate chain with its private key.
@@ -135,11 +156,6 @@ impl Identity {
 
     fn is_of_version_1(&self) -> bool {
         signed_fields(&self.chain[0]).is_some_and(|fields| !has_version(&fields))
-    }
-
-    /// Returns the earliest expiry in the chain.
-    fn expires_at(&self) -> Option<i64> {
-        self.chain.iter().filter_map(|certificate| expiry_of(certificate)).min()
     }
 
     /// Builds the configuration for incoming connections.
@@ -231,12 +247,15 @@ pub fn install_tls_provider() {
     _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
-/// Reads a file, without the byte order mark that some editors put first. `what` names the content
-/// in an error.
+/// Reads a file in the PEM format. `what` names the content in an error.
 fn read_pem(file: &Path, what: &str) -> Result<Vec<u8>, String> {
-    let bytes = std::fs::read(file)
+    let bytes = read_small_file(file)
         .map_err(|error| format!("can't read the {what} {}: {error}", file.display()))?;
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    // The parser would skip a certificate that is indented, as in YAML, or that `cat` has appended
+    // to a file without a last line end.
+    let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+    let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
+    Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n").into_bytes())
 }
 
 /// Returns the position of the line that allows links without TLS, and warns of that line. Empty
@@ -301,11 +320,6 @@ fn describe_error(file: &Path, what: &str, error: &pem::Error) -> String {
         ),
         error => format!("{} is not a valid {what} in the PEM format: {error}", file.display()),
     }
-}
-
-/// The end of a certificate's validity, in seconds since 1970.
-fn expiry_of(certificate: &[u8]) -> Option<i64> {
-    validity_of(certificate).map(|validity| *validity.end())
 }
 
 /// The time in which a certificate is valid, in seconds since 1970; `None` if it can't be parsed.

@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
@@ -24,6 +25,14 @@ pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 impl Authority {
     /// Creates an authority, and writes its self-signed certificate to `file`.
     pub fn create(file: &Path) -> io::Result<Self> {
+        Self::create_with(file, |_| {})
+    }
+
+    /// Like `create`, after a change of the certificate's fields.
+    pub(super) fn create_with(
+        file: &Path,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> io::Result<Self> {
         let mut about = CertificateParams::default();
         let key = new_key()?;
         // Give each authority its own name, so that names distinguish authorities.
@@ -35,6 +44,7 @@ impl Authority {
         about.distinguished_name.push(DnType::CommonName, name);
         about.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         about.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        change(&mut about);
         let authority = CertifiedIssuer::self_signed(about, key).map_err(io::Error::other)?;
         File::create(file)?.write_all(authority.pem().as_bytes())?;
         Ok(Self(authority))
@@ -43,15 +53,27 @@ impl Authority {
     /// Issues a certificate, and writes it and its private key to files. Only the owner may read
     /// the key.
     pub fn issue(&self, certificate: &Path, key: &Path) -> io::Result<()> {
-        self.issue_until(2100, certificate, key)
+        self.issue_with(certificate, key, |_| {})
     }
 
-    /// Like `issue`, for a certificate that expires when `year` begins.
-    pub(super) fn issue_until(&self, year: i32, certificate: &Path, key: &Path) -> io::Result<()> {
+    /// Like `issue`, for a certificate that expires at a time, in seconds since 1970.
+    pub fn issue_until(&self, seconds: u64, certificate: &Path, key: &Path) -> io::Result<()> {
+        let end = date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+        self.issue_with(certificate, key, |about| about.not_after = end)
+    }
+
+    /// Like `issue`, after a change of the certificate's fields.
+    pub(super) fn issue_with(
+        &self,
+        certificate: &Path,
+        key: &Path,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> io::Result<()> {
         let names = NAMES.map(str::to_owned).to_vec();
         let mut about = CertificateParams::new(names).map_err(io::Error::other)?;
         about.distinguished_name.push(DnType::CommonName, "flotilla trial");
-        about.not_after = date_time_ymd(year, 1, 1);
+        about.not_after = date_time_ymd(2100, 1, 1);
+        change(&mut about);
         let private = new_key()?;
         let issued = about.signed_by(&private, &self.0).map_err(io::Error::other)?;
         File::create(certificate)?.write_all(issued.pem().as_bytes())?;

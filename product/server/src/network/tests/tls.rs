@@ -12,7 +12,7 @@ impl World {
     /// Creates a network that accepts or requires TLS.
     pub(crate) fn with_tls(config: TlsConfig) -> Self {
         let mut world = Self::new(10);
-        let tls = Arc::new(Tls::read(config).expect("the files are right"));
+        let tls = Arc::new(Tls::read(config, "localhost:1").expect("the files are right"));
         let only = tls.is_required();
         world.network.enable_tls(tls);
         world.network.listeners.iter_mut().for_each(|listener| listener.only_tls = only);
