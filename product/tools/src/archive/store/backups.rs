@@ -16,7 +16,7 @@ use object_store::multipart::MultipartStore;
 use object_store::{Error, MultipartId, ObjectStoreExt as _, PutPayload};
 use tempfile::TempDir;
 
-use super::{Damaged, Kind, Store, if_found};
+use super::{Client, Damaged, Store, if_found};
 use crate::backup::{MANIFEST, Manifest};
 use crate::migrate::temporary_trouble;
 
@@ -40,20 +40,29 @@ impl Store {
         for file in manifest.copies().map(|copy| &copy.file[..]).chain([MANIFEST]) {
             let name = format!("{folder}/{file}");
             let path = from.join(file);
-            match &self.kind {
+            match &self.directory {
                 _ if path.metadata()?.len() <= self.part_bytes => {
                     self.put(&name, std::fs::read(path)?)?;
                 }
-                Kind::Directory(root) => copy_durably(&path, root, &name)
+                Some(root) => copy_durably(&path, root, &name)
                     .with_context(|| format!("can't write {}", self.display_name(&name)))?,
-                Kind::Bucket { parts, .. } => {
-                    let uploaded = self.upload_in_parts(&**parts, &path, &name);
-                    // After a complete upload, there is nothing to abort.
-                    uploaded.and(self.abort_upload(from))?;
-                }
+                None => self.upload(from, &path, &name)?,
             }
         }
         Ok(())
+    }
+
+    /// Writes a large file of the backup in the directory `from` into a bucket.
+    pub(super) fn upload(&self, from: &Path, path: &Path, name: &str) -> anyhow::Result<()> {
+        let had_checksums = self.client.in_force().has_checksums;
+        let uploaded = self.upload_in_parts(path, name);
+        // After a complete upload, there is nothing to abort.
+        let uploaded = uploaded.and(self.abort_upload(from));
+        // An upload must announce its checksums, so it begins anew if the store asks for them.
+        if uploaded.is_err() && !had_checksums && self.client.in_force().has_checksums {
+            return self.upload(from, path, name);
+        }
+        uploaded
     }
 
     /// Aborts the upload that `put_backup` has left open for this directory, also in a killed
@@ -64,8 +73,12 @@ impl Store {
         let Ok((name, id)) = serde_json::from_slice::<(String, MultipartId)>(&note) else {
             return Ok(());
         };
-        let Kind::Bucket { parts, .. } = &self.kind else { return Ok(()) };
-        let abort = async || if_found(parts.abort_multipart(&name.as_str().into(), &id).await);
+        if self.directory.is_some() {
+            return Ok(());
+        }
+        let abort = async |client: &Client| {
+            if_found(parts(client).abort_multipart(&name.as_str().into(), &id).await)
+        };
         self.runtime.block_on(self.request("abort the upload of", &name, 0, abort))?;
         _ = std::fs::remove_file(from.join(OPEN_UPLOAD));
         Ok(())
@@ -78,7 +91,7 @@ impl Store {
         folder: &str,
         progress: &mut Progress,
     ) -> anyhow::Result<Fetched> {
-        if let Kind::Directory(root) = &self.kind {
+        if let Some(root) = &self.directory {
             let directory = if folder.is_empty() { root.clone() } else { root.join(folder) };
             return Ok(Fetched { directory, _copy: None });
         }
@@ -109,12 +122,14 @@ impl Store {
     ) -> anyhow::Result<()> {
         let path = &name.into();
         let missing = || Damaged(format!("{} is missing", self.display_name(name)));
-        let head = self.request("read", name, 0, async || if_found(self.objects.head(path).await));
+        let head =
+            self.request("read", name, 0, async |client| if_found(client.objects.head(path).await));
         let len = head.await?.ok_or_else(missing)?.size;
         for start in (0..len).step_by(self.part_bytes as usize) {
             progress.show(|| format!("fetching {name}: {} of {}", mib(start), mib(len)));
             let end = len.min(start + self.part_bytes);
-            let read = async || if_found(self.objects.get_range(path, start..end).await);
+            let read =
+                async |client: &Client| if_found(client.objects.get_range(path, start..end).await);
             let part = self.request("read", name, end - start, read).await?.ok_or_else(missing)?;
             to.write_all(&part).with_context(temporary_trouble)?;
         }
@@ -122,12 +137,7 @@ impl Store {
     }
 
     /// Writes a file as a multipart upload. After a failure, the caller must call `abort_upload`.
-    fn upload_in_parts(
-        &self,
-        parts: &dyn MultipartStore,
-        from: &Path,
-        name: &str,
-    ) -> anyhow::Result<()> {
+    fn upload_in_parts(&self, from: &Path, name: &str) -> anyhow::Result<()> {
         let path = name.into();
         let file = File::open(from)?;
         let len = file.metadata()?.len();
@@ -137,7 +147,7 @@ impl Store {
         // the long time limit of the parts.
         let bytes = PARTS_AT_ONCE as u64 * self.part_bytes;
         self.runtime.block_on(async {
-            let create = async || parts.create_multipart(&path).await;
+            let create = async |client: &Client| parts(client).create_multipart(&path).await;
             let id = self.request("write", name, bytes, create).await?;
             std::fs::write(&note, serde_json::to_vec(&(name, &id))?)?;
             let upload_part = async |number: u64| {
@@ -146,15 +156,19 @@ impl Store {
                     vec![0; self.part_bytes.min(len - number * self.part_bytes) as usize];
                 file.read_exact_at(&mut part, number * self.part_bytes)?;
                 let part = PutPayload::from(part);
-                let put = async || parts.put_part(&path, &id, number as usize, part.clone()).await;
+                let put = async |client: &Client| {
+                    parts(client).put_part(&path, &id, number as usize, part.clone()).await
+                };
                 self.request("write", name, bytes, put).await
             };
             let uploads = stream::iter(0..len.div_ceil(self.part_bytes)).map(upload_part);
             let uploaded: Vec<_> = uploads.buffered(PARTS_AT_ONCE).try_collect().await?;
-            let complete = async || {
-                match parts.complete_multipart(&path, &id, uploaded.clone()).await {
+            let complete = async |client: &Client| {
+                match parts(client).complete_multipart(&path, &id, uploaded.clone()).await {
                     // An attempt whose reply was lost has completed the upload.
-                    Err(Error::NotFound { .. }) if self.objects.head(&path).await?.size == len => {
+                    Err(Error::NotFound { .. })
+                        if client.objects.head(&path).await?.size == len =>
+                    {
                         Ok(())
                     }
                     outcome => outcome.map(drop),
@@ -164,6 +178,10 @@ impl Store {
             Ok(std::fs::remove_file(&note)?)
         })
     }
+}
+
+fn parts(client: &Client) -> &dyn MultipartStore {
+    client.parts.as_deref().expect("only a bucket gets uploads in parts")
 }
 
 /// Copies a file to `name` below `root`, and syncs the file and its folders. The copy needs no

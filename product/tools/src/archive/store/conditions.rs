@@ -16,7 +16,7 @@ use anyhow::Context as _;
 use object_store::{Error, PutMode, UpdateVersion};
 use rustix::fs::{FlockOperation, flock};
 
-use super::{Kind, Store, Versioned, retry};
+use super::{Store, Versioned, retry};
 use crate::restore::lock;
 
 /// The form of a condition that has last worked in a bucket.
@@ -52,7 +52,7 @@ impl Store {
         bytes: Vec<u8>,
     ) -> anyhow::Result<bool> {
         let mut _locked = None;
-        if let Kind::Directory(path) = &self.kind {
+        if let Some(path) = &self.directory {
             let directory = File::open(path).with_context(|| self.shown.clone())?;
             // Some network file systems have no locks. The comparison below still holds.
             _locked = flock(&directory, FlockOperation::LockExclusive).map(|()| directory).ok();
@@ -108,9 +108,9 @@ impl Store {
         mode: &PutMode,
         bytes: &[u8],
     ) -> anyhow::Result<WriteOutcome> {
-        self.runtime.block_on(self.request("write", name, 0, async || {
+        self.runtime.block_on(self.request("write", name, 0, async |client| {
             let payload = bytes.to_vec().into();
-            match self.objects.put_opts(&name.into(), payload, mode.clone().into()).await {
+            match client.objects.put_opts(&name.into(), payload, mode.clone().into()).await {
                 Ok(_) => Ok(WriteOutcome::Written),
                 Err(error) if retry::is_failed_condition(&error) => Ok(WriteOutcome::Refused),
                 Err(Error::AlreadyExists { .. }) => Ok(WriteOutcome::Conflict),

@@ -10,13 +10,18 @@
 mod backups;
 mod bucket;
 mod conditions;
+mod profile;
 mod retry;
+#[cfg(test)]
+mod tests;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use flotilla_server::Reloading;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::local::LocalFileSystem;
 use object_store::multipart::MultipartStore;
@@ -26,6 +31,7 @@ use tokio::runtime::Runtime;
 
 pub(crate) use self::backups::Fetched;
 use self::conditions::Conditions;
+use self::profile::Variables;
 use self::retry::Retries;
 use super::host::{Host, System};
 
@@ -40,8 +46,11 @@ const BATCH_BYTES: u64 = 8 << 20;
 
 /// An open store.
 pub(crate) struct Store {
-    objects: Arc<dyn ObjectStore>,
-    kind: Kind,
+    client: Reloading<Client>,
+    /// The directory, unless the store is a bucket.
+    directory: Option<PathBuf>,
+    /// Whether the bucket has asked for checksums.
+    needs_checksums: Arc<AtomicBool>,
     /// Runs the requests on the calling threads.
     runtime: Runtime,
     retries: Mutex<Retries>,
@@ -53,14 +62,14 @@ pub(crate) struct Store {
     pub(crate) shown: String,
 }
 
-/// The abilities in which stores differ.
-pub(super) enum Kind {
-    Directory(PathBuf),
-    Bucket {
-        parts: Arc<dyn MultipartStore>,
-        /// The same objects, with one request for each deletion.
-        without_bulk: Arc<dyn ObjectStore>,
-    },
+/// The means to send requests to a store. A directory has only `objects`.
+pub(super) struct Client {
+    pub(super) objects: Arc<dyn ObjectStore>,
+    pub(super) parts: Option<Arc<dyn MultipartStore>>,
+    /// The same objects, with one request for each deletion.
+    pub(super) without_bulk: Option<Arc<dyn ObjectStore>>,
+    /// Whether uploads carry checksums.
+    pub(super) has_checksums: bool,
 }
 
 /// A file's name and size.
@@ -89,24 +98,35 @@ impl Store {
         let shown = place.display().to_string().trim_end_matches('/').to_owned();
         let host = Arc::new(System::new());
         if is_url(place) {
-            let (objects, kind) = bucket::open(&shown)?;
-            return Self::new(objects, kind, host, shown);
+            let as_text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+            let variables =
+                std::env::vars_os().map(|(name, value)| (as_text(name), as_text(value)));
+            return Self::of_bucket(shown, variables.collect(), host);
         }
         let files = LocalFileSystem::new_with_prefix(place).with_context(|| shown.clone())?;
         let objects = Arc::new(files.with_fsync(true).with_automatic_cleanup(true));
-        Self::new(objects, Kind::Directory(place.to_owned()), host, shown)
+        let client = Client { objects, parts: None, without_bulk: None, has_checksums: false };
+        let store = Self::new(Reloading::fixed(client), host, shown)?;
+        Ok(Self { directory: Some(place.to_owned()), ..store })
     }
 
+    fn of_bucket(url: String, variables: Variables, host: Arc<dyn Host>) -> anyhow::Result<Self> {
+        let needs_checksums = Arc::default();
+        let client = bucket::open(&url, variables, Arc::clone(&needs_checksums))?;
+        Ok(Self { needs_checksums, ..Self::new(client, host, url)? })
+    }
+
+    /// Creates the store of a bucket.
     pub(super) fn new(
-        objects: Arc<dyn ObjectStore>,
-        kind: Kind,
+        client: Reloading<Client>,
         host: Arc<dyn Host>,
         shown: String,
     ) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(Self {
-            objects,
-            kind,
+            client,
+            directory: None,
+            needs_checksums: Arc::default(),
             runtime,
             retries: Mutex::default(),
             conditions: Mutex::default(),
@@ -120,7 +140,9 @@ impl Store {
     pub(super) fn put(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
         let len = bytes.len() as u64;
         let payload = PutPayload::from(bytes);
-        let put = async || self.objects.put(&name.into(), payload.clone()).await.map(drop);
+        let put = async |client: &Client| {
+            client.objects.put(&name.into(), payload.clone()).await.map(drop)
+        };
         self.runtime.block_on(self.request("write", name, len, put))
     }
 
@@ -145,8 +167,8 @@ impl Store {
     /// All files below these folders, sorted.
     pub(super) fn files(&self, folders: &[String]) -> anyhow::Result<Vec<Listed>> {
         let lists = folders.iter().map(|folder| {
-            self.request("list", folder, BATCH_BYTES, async || {
-                let all = self.objects.list(Some(&folder.as_str().into()));
+            self.request("list", folder, BATCH_BYTES, async |client| {
+                let all = client.objects.list(Some(&folder.as_str().into()));
                 all.map_ok(|it| (it.location.into(), it.size)).try_collect::<Vec<Listed>>().await
             })
         });
@@ -158,8 +180,8 @@ impl Store {
     /// The folders in these folders, sorted.
     pub(super) fn folders(&self, parents: &[String]) -> anyhow::Result<Vec<String>> {
         let lists = parents.iter().map(|parent| {
-            self.request("list", parent, 0, async || {
-                self.objects.list_with_delimiter(Some(&parent.as_str().into())).await
+            self.request("list", parent, 0, async |client| {
+                client.objects.list_with_delimiter(Some(&parent.as_str().into())).await
             })
         });
         let listed = self.all(lists)?.into_iter().flat_map(|list| list.common_prefixes);
@@ -171,15 +193,18 @@ impl Store {
     /// Deletes files, which need not exist.
     pub(super) fn delete(&self, names: &[String]) -> anyhow::Result<()> {
         for names in names.chunks(DELETED_MAX) {
-            self.runtime.block_on(self.request("delete", &names[0], BATCH_BYTES, async || {
-                match (delete_in(&*self.objects, names).await, &self.kind) {
-                    // Stores without bulk deletes refuse them in many different ways.
-                    (Err(_), Kind::Bucket { without_bulk, .. }) => {
-                        delete_in(&**without_bulk, names).await
+            self.runtime.block_on(self.request(
+                "delete",
+                &names[0],
+                BATCH_BYTES,
+                async |client| {
+                    match (delete_in(&*client.objects, names).await, &client.without_bulk) {
+                        // Stores without bulk deletes refuse them in many different ways.
+                        (Err(_), Some(without_bulk)) => delete_in(&**without_bulk, names).await,
+                        (outcome, _) => outcome,
                     }
-                    (outcome, _) => outcome,
-                }
-            }))?;
+                },
+            ))?;
         }
         Ok(())
     }
@@ -196,8 +221,8 @@ impl Store {
 
     /// Reads a file. `bytes` is the expected size, which lengthens the time limits.
     async fn read(&self, name: &str, bytes: u64) -> anyhow::Result<Option<Versioned>> {
-        let read = async || {
-            let Some(file) = if_found(self.objects.get(&name.into()).await)? else {
+        let read = async |client: &Client| {
+            let Some(file) = if_found(client.objects.get(&name.into()).await)? else {
                 return Ok(None);
             };
             let e_tag = file.meta.e_tag.clone();

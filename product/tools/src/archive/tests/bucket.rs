@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use fastrand::Rng;
+use flotilla_server::Reloading;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
@@ -20,7 +21,7 @@ use object_store::{
 
 use super::machine::Machine;
 use crate::archive::host::Host as _;
-use crate::archive::store::{Kind, Listed, Store};
+use crate::archive::store::{Client, Listed, Store};
 use crate::restore::lock;
 
 #[derive(Clone, Debug)]
@@ -83,10 +84,15 @@ impl Bucket {
 
     pub(super) fn store(&self) -> Store {
         let without_bulk = Arc::new(Self { deletes_in_bulk: false, ..self.clone() });
-        let kind = Kind::Bucket { parts: Arc::new(self.clone()), without_bulk };
+        let client = Client {
+            objects: Arc::new(self.clone()),
+            parts: Some(Arc::new(self.clone())),
+            without_bulk: Some(without_bulk),
+            has_checksums: false,
+        };
         let host = Arc::new(self.machine.clone());
         let mut store =
-            Store::new(Arc::new(self.clone()), kind, host, "s3://b".to_owned()).expect("a runtime");
+            Store::new(Reloading::fixed(client), host, "s3://b".to_owned()).expect("a runtime");
         if self.faults().has_small_parts {
             store.part_bytes = 300;
         }
