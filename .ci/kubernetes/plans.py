@@ -170,11 +170,11 @@ def secrets(release: Release) -> None:
         for number, lines in enumerate([f"{first}\n{second}", f"{second}\n{first}", second]):
             release.put_secret("db", secret=lines, password="old")
             release.upgrade(f"podAnnotations.restart={number}")
-    with step("refuse a step of that rotation without a restart"):
+    with step("refuse a step of that rotation that comes too soon"):
         release.put_secret("db", secret=f"{second}\n{first}", password="old")
         release.upgrade()
         release.put_secret("db", secret=second, password="old")
-        release.expect_refusal("", "have not restarted")
+        release.expect_refusal("", "may not have read")
     with step("add a password of the operator"), writing(old):
         release.put_secret("db", secret=f"{second}\n{first}", password="old", next="a 'b' \"c\"")
         release.upgrade("passwordKeys={password,next}")

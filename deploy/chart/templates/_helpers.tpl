@@ -10,6 +10,12 @@ under Argo CD, the same values always give the same objects.
 {{ tpl (.Values.fullnameOverride | default .Release.Name) . }}
 {{- end }}
 
+{{- /* The name of the drill's CronJob, which may have 52 characters. A hash keeps long names apart. */}}
+{{- define "flotilla.drillName" -}}
+{{- $name := include "flotilla.name" . }}
+{{- if gt (len $name) 46 }}{{ trunc 40 $name }}-{{ sha256sum $name | trunc 5 }}{{ else }}{{ $name }}{{ end }}-drill
+{{- end }}
+
 {{- /* The domain of the pods' host names. */}}
 {{- define "flotilla.domain" -}}
 {{ include "flotilla.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -28,7 +34,7 @@ under Argo CD, the same values always give the same objects.
 {{- end }}
 
 {{- define "flotilla.tag" -}}
-{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ include "flotilla.text" (.Values.image.tag | default .Chart.AppVersion) }}
 {{- end }}
 
 {{- define "flotilla.image" -}}
@@ -40,13 +46,49 @@ under Argo CD, the same values always give the same objects.
 {{ list .Chart.Version .Values | toJson | sha256sum }}
 {{- end }}
 
-{{- /* A map whose values are text, as annotations must be, even after `--set name=1`. */}}
+{{- /* A value as text. Helm reads a file's numbers as floats, which it would print as 2.592e+06. */}}
+{{- define "flotilla.text" -}}
+{{ if kindIs "float64" . }}{{ toJson . }}{{ else }}{{ toString . }}{{ end }}
+{{- end }}
+
+{{- /* A map or a list whose values are text, as labels must be, even after `--set name=1`. */}}
 {{- define "flotilla.texts" -}}
-{{- $texts := dict }}
-{{- range $key, $value := . }}
-{{- $_ := set $texts $key (toString $value) }}
+{{- if kindIs "slice" . }}
+{{- $texts := list }}
+{{- range . }}
+{{- $texts = append $texts (include "flotilla.text" .) }}
 {{- end }}
 {{- toJson $texts }}
+{{- else }}
+{{- $texts := dict }}
+{{- range $key, $value := . }}
+{{- if not (kindIs "invalid" $value) }}
+{{- $_ := set $texts $key (include "flotilla.text" $value) }}
+{{- end }}
+{{- end }}
+{{- toJson $texts }}
+{{- end }}
+{{- end }}
+
+{{- /* An operator's piece of a Kubernetes object as JSON, with text wherever Kubernetes needs text. */}}
+{{- define "flotilla.object" -}}
+{{- if kindIs "slice" . }}[
+{{- range $place, $item := . }}{{ if $place }},{{ end }}{{ include "flotilla.object" $item }}{{ end }}]
+{{- else if kindIs "map" . }}{
+{{- $object := . }}
+{{- range $place, $key := keys . | sortAlpha }}{{ if $place }},{{ end }}{{ toJson $key }}:
+{{- $value := get $object $key }}
+{{- if and $value (has $key (list "matchLabels" "labels" "annotations" "volumeAttributes" "values" "args" "command")) }}
+{{- include "flotilla.texts" $value }}
+{{- else if and (eq $key "value") (has (kindOf $value) (list "bool" "int64" "float64")) }}
+{{- include "flotilla.text" $value | toJson }}
+{{- else }}
+{{- include "flotilla.object" $value }}
+{{- end }}
+{{- end }}}
+{{- else }}
+{{- toJson . }}
+{{- end }}
 {{- end }}
 
 {{- /* The Secret that the operator may edit. */}}
@@ -92,7 +134,9 @@ the released charts, which an upgrade can't change.
   "app.kubernetes.io/instance" $root.Release.Name
   "app.kubernetes.io/component" $component
   "app.kubernetes.io/managed-by" $root.Release.Service }}
-{{- merge $labels (index . 2 | default dict) ($root.Values.commonLabels | default dict) $standard | toJson }}
+{{- $own := include "flotilla.texts" (index . 2 | default dict) | fromJson }}
+{{- $common := include "flotilla.texts" ($root.Values.commonLabels | default dict) | fromJson }}
+{{- merge $labels $own $common $standard | toJson }}
 {{- end }}
 
 {{- /* The labels of another object. They include versions, whose change must not restart a pod. */}}
@@ -100,22 +144,22 @@ the released charts, which an upgrade can't change.
 {{- $root := first . }}
 {{- $versions := dict
   "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_")
-  "app.kubernetes.io/version" (include "flotilla.tag" $root | splitList "@" | first | trunc 63) }}
+  "app.kubernetes.io/version" (include "flotilla.tag" $root | splitList "@" | first | trunc 63 | trimAll "-._") }}
 {{- merge (include "flotilla.podLabels" . | fromJson) $versions | toJson }}
 {{- end }}
 
 {{- /* The fields that every pod has. */}}
 {{- define "flotilla.commonPodFields" -}}
 {{- with .Values.nodeSelector }}
-nodeSelector: {{ toJson . }}
+nodeSelector: {{ include "flotilla.texts" . }}
 {{- end }}
 {{- with .Values.tolerations }}
-tolerations: {{ toJson . }}
+tolerations: {{ include "flotilla.object" . }}
 {{- end }}
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 {{- with .Values.podSecurityContext }}
-securityContext: {{ toJson . }}
+securityContext: {{ include "flotilla.object" . }}
 {{- else }}
 securityContext:
   runAsNonRoot: true
@@ -133,7 +177,7 @@ securityContext:
 imagePullPolicy: {{ . }}
 {{- end }}
 {{- with .Values.securityContext }}
-securityContext: {{ toJson . }}
+securityContext: {{ include "flotilla.object" . }}
 {{- else }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -145,7 +189,7 @@ securityContext:
 {{- /* Writes a list's items as those of a YAML list. */}}
 {{- define "flotilla.items" -}}
 {{- range . }}
-- {{ toJson . }}
+- {{ include "flotilla.object" . }}
 {{- end }}
 {{- end }}
 
@@ -189,12 +233,12 @@ set, the nodes themselves end plain links once all of them have TLS.
 {{- $affinity := .Values.affinity | default dict | deepCopy }}
 {{- $apart := $affinity.podAntiAffinity | default dict }}
 {{- $_ := set $apart $kind (append (get $apart $kind | default list) $rule) }}
-{{- set $affinity "podAntiAffinity" $apart | toJson }}
+{{- include "flotilla.object" (set $affinity "podAntiAffinity" $apart) }}
 {{- end }}
 
 {{- /* Not empty if finishUpgrade names the nodes' image. An older name must finish nothing. */}}
 {{- define "flotilla.finishes" -}}
-{{- if eq (toString .Values.finishUpgrade) (include "flotilla.tag" .) }}true{{ end }}
+{{- if eq (include "flotilla.text" .Values.finishUpgrade) (include "flotilla.tag" .) }}true{{ end }}
 {{- end }}
 
 {{- /*
@@ -205,7 +249,7 @@ the archive in a format that the older one can't continue after a rollback.
 {{- $name := include "flotilla.name" . }}
 {{- $image := include "flotilla.image" . }}
 {{- if .Values.archive.imageTag }}
-{{- $image = printf "%s:%v" .Values.image.repository .Values.archive.imageTag }}
+{{- $image = printf "%s:%s" .Values.image.repository (include "flotilla.text" .Values.archive.imageTag) }}
 {{- else if not (or .Values.disableHooks (include "flotilla.finishes" .)) }}
 {{- $nodes := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $archiver := lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-archiver" $name) }}

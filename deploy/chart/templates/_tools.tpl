@@ -12,7 +12,7 @@ The template of a pod that runs a tool: a hook, the test, the archiver or the dr
 metadata:
   labels: {{ include "flotilla.podLabels" (list .root .component $tools.podLabels) }}
   {{- with $tools.podAnnotations }}
-  annotations: {{ toJson . }}
+  annotations: {{ include "flotilla.texts" . }}
   {{- end }}
 spec:
   {{- include "flotilla.commonPodFields" .root | trim | nindent 2 }}
@@ -25,7 +25,7 @@ spec:
       {{- if or .env $tools.extraEnv }}
       env:
         {{- range $variable, $value := .env }}
-        - {name: {{ $variable }}, value: {{ $value | default "" | toString | toJson }}}
+        - {name: {{ $variable }}, value: {{ include "flotilla.text" ($value | default "") | toJson }}}
         {{- end }}
         {{- include "flotilla.items" $tools.extraEnv | indent 8 }}
       {{- end }}

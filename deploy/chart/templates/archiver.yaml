@@ -25,17 +25,17 @@
 
 {{- $args := list "backup" "--follow"
   (printf "--to=%s" $url)
-  (printf "--keep=%v" ($archive.keep | default "7d"))
+  (printf "--keep=%s" (include "flotilla.text" ($archive.keep | default "7d")))
   (printf "--at=%s" (include "flotilla.seeds" .))
   "--password-file=/secrets/password"
   "--spool=/tmp/spool" }}
 {{- with $archive.interval }}
-{{- $args = append $args (printf "--interval=%v" .) }}
+{{- $args = append $args (printf "--interval=%s" (include "flotilla.text" .)) }}
 {{- end }}
 {{- with $archive.name }}
-{{- $args = append $args (printf "--name=%v" .) }}
+{{- $args = append $args (printf "--name=%s" (include "flotilla.text" .)) }}
 {{- end }}
-{{- $args = concat $args ($archive.args | default list | toStrings) }}
+{{- $args = concat $args (include "flotilla.texts" ($archive.args | default list) | fromJsonArray) }}
 {{- /* While some nodes may lack TLS, an archiver with TLS could not take a base backup. */}}
 {{- if and .Values.tlsSecretName (not (include "flotilla.plainLinks" .)) }}
 {{- $args = append $args "--tls-ca=/tls/ca.crt" }}
@@ -67,7 +67,7 @@ spec:
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ $name }}-drill
+  name: {{ include "flotilla.drillName" . }}
   labels: {{ include "flotilla.labels" (list . "drill" nil) }}
 spec:
   schedule: {{ quote $archive.drillSchedule }}

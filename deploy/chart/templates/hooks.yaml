@@ -28,7 +28,7 @@ kind: ServiceAccount
 metadata:
   name: {{ $name }}-hook
   labels: {{ $labels }}
-  annotations: {{ merge dict $support ($restore.serviceAccountAnnotations | default dict) | toJson }}
+  annotations: {{ merge dict $support (include "flotilla.texts" ($restore.serviceAccountAnnotations | default dict) | fromJson) | toJson }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

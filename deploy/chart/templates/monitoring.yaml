@@ -10,7 +10,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{ include "flotilla.labels" (list . "node" $monitor.labels) }}
 spec:
   selector:
@@ -36,7 +36,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{ include "flotilla.labels" (list . "node" $rule.labels) }}
 spec:
   {{- .Files.Get "files/alerts.yml" | fromYaml | toYaml | nindent 2 }}

@@ -4,7 +4,7 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{ include "flotilla.labels" (list . "node" nil) }}
 spec:
   podSelector:
@@ -17,10 +17,10 @@ spec:
               - key: app
                 operator: In
                 values: ["{{ $name }}", "{{ $name }}-archiver", "{{ $name }}-hook", "{{ $name }}-test"]
-    - from: {{ $policy.clients | default (list (dict "podSelector" dict)) | toJson }}
+    - from: {{ include "flotilla.object" ($policy.clients | default (list (dict "podSelector" dict))) }}
       ports: [{port: redis}, {port: cluster}, {port: sentinel}]
     {{- with $policy.monitors }}
-    - from: {{ toJson . }}
+    - from: {{ include "flotilla.object" . }}
       ports: [{port: http}]
     {{- end }}
 {{- end }}

@@ -26,7 +26,7 @@ data:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{ $labels }}
 spec:
   maxUnavailable: 1
@@ -36,12 +36,12 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{ $labels }}
   annotations: {flotilla/values-hash: {{ include "flotilla.valuesHash" . | quote }}}
 spec:
   serviceName: {{ $name }}-nodes
-  replicas: {{ .Values.nodes }}
+  replicas: {{ int .Values.nodes }}
   # The seeds found the cluster together, so no pod may wait for another to be ready.
   podManagementPolicy: Parallel
   selector:
@@ -65,7 +65,7 @@ spec:
       # Longer than preStop, --stop-wait and the last answers together.
       terminationGracePeriodSeconds: 3630
       {{- with .Values.topologySpreadConstraints }}
-      topologySpreadConstraints: {{ toJson . }}
+      topologySpreadConstraints: {{ include "flotilla.object" . }}
       {{- else }}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -76,7 +76,7 @@ spec:
       {{- end }}
       affinity: {{ include "flotilla.affinity" . }}
       {{- with .Values.initContainers }}
-      initContainers: {{ toJson . }}
+      initContainers: {{ include "flotilla.object" . }}
       {{- end }}
       containers:
         - name: flotilla
@@ -101,7 +101,7 @@ spec:
             - --tls-only
             {{- end }}
             {{- range .Values.extraArgs }}
-            - {{ quote . }}
+            - {{ include "flotilla.text" . | quote }}
             {{- end }}
           env:
             - name: POD
@@ -169,7 +169,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: {storage: {{ quote .Values.storage.size }}}
+          requests: {storage: {{ include "flotilla.text" .Values.storage.size | quote }}}
         {{- with .Values.storage.className }}
         storageClassName: {{ quote . }}
         {{- end }}

@@ -20,10 +20,10 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{ include "flotilla.labels" (list . "node" $service.labels) }}
   {{- with .Values.serviceAnnotations }}
-  annotations: {{ toJson . }}
+  annotations: {{ include "flotilla.texts" . }}
   {{- end }}
 spec:
   {{- /* Without a type, a Service keeps the one that somebody has patched in. */}}

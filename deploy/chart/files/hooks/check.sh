@@ -95,8 +95,9 @@ level_of_image() (
 )
 
 check_image() {
-    local status level known
-    (($(count_pods "\"name\":\"flotilla\",\"image\":\"$IMAGE\"") < pod_count)) || return 0
+    local status level known upgraded
+    upgraded=$(count_new_images flotilla "$pods")
+    ((upgraded < pod_count)) || return 0
     [[ -z $FINISHES ]] || refuse "not all nodes run $IMAGE yet, and a finished upgrade has no way back." \
         '  1. Run helm upgrade --wait with the new image, and without finishUpgrade.' \
         '  2. Check your application. Then set finishUpgrade.'

@@ -11,10 +11,11 @@ use_active_secret
 
 # An older archiver may not understand the changes of the new level.
 is_archiver_replaced() {
-    local json status
+    local json status upgraded
     json=$(api GET "/apis/apps/v1/namespaces/$NAMESPACE/deployments/$NAME-archiver") || return 1
     [[ -n $json ]] || return 0
-    [[ $json == *"\"image\":\"$IMAGE\""* ]] || refuse "the archiver would not run $IMAGE: remove archive.imageTag."
+    upgraded=$(count_new_images archiver "$json") || return 1
+    ((upgraded > 0)) || refuse "the archiver would not run $IMAGE: remove archive.imageTag."
     status=${json##*\"status\":\{}
     [[ $(field "{$status" observedGeneration) == "$(field "$json" generation)" ]] &&
         [[ $(field "{$status" updatedReplicas) == 1 && $(field "{$status" replicas) == 1 ]]

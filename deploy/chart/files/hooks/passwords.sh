@@ -6,7 +6,7 @@
 #
 #     secret, password    the files of the nodes
 #     hashes              the SHA-256 of each password that the chart has given the user `default`
-#     stored              not empty once the cluster stores these passwords, and ignores the file
+#     stored              not empty once the cluster stores these passwords
 #     secret_since        the time at which `secret` last changed under running nodes
 #     restore             "pending" or "done", if the release began with restore.from
 
@@ -70,9 +70,14 @@ has_line() {
     [[ $'\n'$1$'\n' == *$'\n'"$2"$'\n'* ]]
 }
 
-# Whether every node has started since `secret` last changed. A node reads that file only once.
-have_all_restarted() {
+# Whether every node has read `secret` since its last change. Kubernetes updates a pod's files within
+# two minutes, but a node of release 0.5.0 reads them only at its start.
+have_all_read_secret() {
     local first_start
+    if [[ $secret_since < $(date --utc --date '2 minutes ago' +%FT%TZ) && $(flotilla serve --help) == *'reloaded when it changes'* ]] &&
+        (($(count_new_images flotilla "$pods") == pod_count)); then
+        return 0
+    fi
     first_start=$(grep --only-matching '"startTime":"[^"]*' <<<"$pods" | sort | head -n 1)
     [[ ! ${first_start##*\"} < $secret_since ]]
 }
@@ -81,8 +86,9 @@ have_all_restarted() {
 check_secret_change() {
     [[ $secret != "$former_secret" ]] || return 0
     if has_line "$secret" "${former_secret%%$'\n'*}" && has_line "$former_secret" "${secret%%$'\n'*}"; then
-        have_all_restarted || refuse "some nodes have not restarted since the last change of the key 'secret'." \
-            "Run kubectl rollout restart statefulset/$NAME -n $NAMESPACE, wait for its end, and try again."
+        have_all_read_secret || refuse "some nodes may not have read the last change of the key 'secret'." \
+            'Wait two minutes, and try again. Nodes of release 0.5.0 need a restart instead:' \
+            "  kubectl rollout restart statefulset/$NAME -n $NAMESPACE"
         secret_since=$(date --utc +%FT%TZ)
         return
     fi
@@ -91,7 +97,7 @@ check_secret_change() {
         '  1. Add the new secret as a second line.' \
         '  2. Swap the two lines.' \
         '  3. Remove the old secret.' \
-        'After each step run helm upgrade --wait with a new podAnnotations.restart=step-N, which restarts the pods.'
+        'After each step run helm upgrade, and wait two minutes, so that all pods have the file.'
 }
 
 # Sets `added` and `dropped` to the hashes that change. Clients need a password that stays valid.
