@@ -94,7 +94,7 @@ impl Change<'_> {
         self.write(key.0, key.1);
         if self.snapshot_view.is_some() || self.undo().is_some() {
             let (hash, key, found) = &mut key;
-            self.preserve_old(*hash, key);
+            self.preserve_old(*hash, key, Replaced::All);
             // `preserve_old` may have removed the item, and a removal invalidates the item's
             // bucket.
             *found = self.table.bucket(*hash, key);
@@ -110,11 +110,12 @@ impl Change<'_> {
     /// Replaces a key with a finished item.
     pub(super) fn set_item(mut self, hash: u64, key: &[u8], item: Item) {
         self.write(hash, key);
+        let replaced = Replaced::by(item.large(), || self.table.find(hash, key)?.large);
         if self.snapshot_view.is_some() || self.undo().is_some() {
-            // `remove_item` alone would not record that the key was absent.
-            self.preserve_old(hash, key);
+            // The removal alone would not record that the key was absent.
+            self.preserve_old(hash, key, replaced.clone());
         }
-        self.remove_item(hash, key);
+        self.remove_for_successor(hash, key, replaced);
         self.table.insert_item(self.hasher, hash, item);
     }
 
@@ -219,7 +220,7 @@ impl Change<'_> {
     /// Saves the old state of a key for the snapshot view and the undo log, before the key is set.
     /// May remove the key's item from the table.
     #[inline(never)]
-    pub(super) fn preserve_old(&mut self, hash: u64, key: &[u8]) {
+    fn preserve_old(&mut self, hash: u64, key: &[u8], replaced: Replaced) {
         let at = (self.at, hash);
         let Some(item) = self.table.find(hash, key) else {
             if let Some(snapshot_view) = &mut self.snapshot_view {
@@ -239,7 +240,7 @@ impl Change<'_> {
             .is_some_and(|snapshot_view| snapshot_view.needs_item(self.at, hash, key))
             || undo.is_some_and(|undo| !undo.try_copy(at, item))
         {
-            self.remove_item(hash, key);
+            self.remove_for_successor(hash, key, replaced);
         }
     }
 
@@ -311,6 +312,11 @@ impl Change<'_> {
     /// If both do, the undo log gets a copy. An absent key changes no table, but the observers
     /// still see a change.
     pub(super) fn remove_item(&mut self, hash: u64, key: &[u8]) {
+        self.remove_for_successor(hash, key, Replaced::All);
+    }
+
+    /// The same for an item whose successor shares all but the `replaced` part.
+    fn remove_for_successor(&mut self, hash: u64, key: &[u8], replaced: Replaced) {
         self.touch(hash, key);
         let at = (self.at, hash);
         let snapshot_view = self
@@ -338,7 +344,7 @@ impl Change<'_> {
             is_tree
         });
         if was_tree == Some(true) {
-            self.note_replaced(hash, key, Replaced::All);
+            self.note_replaced(hash, key, replaced);
         }
     }
 }

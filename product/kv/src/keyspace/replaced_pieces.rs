@@ -1,4 +1,4 @@
-//! Counts the memory that the old versions of long strings and large collections take.
+//! Counts the memory that the old versions of long strings, documents and collections take.
 //!
 //! A snapshot, and the copy for a Redis replica, keep a clone of such a value. The clone shares
 //! everything at first, and takes memory only for the pieces and leaves that writes replace
@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use flotilla_json::Stored;
+
 use crate::values::Large;
 use crate::values::string::piece_bytes;
 
@@ -16,10 +18,21 @@ use crate::values::string::piece_bytes;
 pub(super) enum Replaced {
     /// The pieces of a string that have these numbers.
     Pieces(Range<usize>),
-    /// So many bytes of a collection.
+    /// So many bytes of a collection or a document.
     Bytes(usize),
     /// The value has left its table.
     All,
+}
+
+impl Replaced {
+    /// The part of an `old` value that a new one replaces. An edit of a JSON document stores a new
+    /// value, which shares the other pieces.
+    pub(super) fn by<'a>(new: Option<&Large>, old: impl FnOnce() -> Option<&'a Large>) -> Self {
+        let Some(Large::Json(new)) = new else { return Self::All };
+        let Some(Large::Json(old)) = old() else { return Self::All };
+        let shrunk_bytes = old.text_len().saturating_sub(new.text_len());
+        Self::Bytes(Stored::Pieces(new).new_bytes() + shrunk_bytes)
+    }
 }
 
 /// The parts that only old versions still have. `K` is the owner's name for a key.
@@ -66,8 +79,6 @@ impl<K: Ord> ReplacedPieces<K> {
                     replaced.extend(numbers.start.max(held.start)..numbers.end.min(held.end));
                 }
             }
-            // An edit stores a new document, which shares nearly all pieces with the old one.
-            (Large::Json(_), _) => {}
             (_, Replaced::All) => *parts = Parts::Bytes(old.sums().bytes as usize),
             // The key has another type now, so all of the old version counts already.
             (Large::String(_), Replaced::Bytes(_)) | (_, Replaced::Pieces(_)) => {}

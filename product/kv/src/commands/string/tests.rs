@@ -266,6 +266,20 @@ fn snapshot_and_copy_count_the_replaced_parts_of_a_collection() {
 }
 
 #[test]
+fn snapshot_counts_the_replaced_pieces_of_a_document() {
+    let set_all = format!("JSON.SET k $ [{}0]", "1234567,".repeat(MIB / 8));
+    for line in [&set_all, "JSON.SET k $ 1", "DEL k"] {
+        let machine = &mut machine_at(LEVEL);
+        run(machine, &set_all);
+        machine.start_snapshot();
+        assert_eq!(run(machine, "JSON.SET k $[5] 1"), "+OK");
+        assert!((1_000..MIB / 16).contains(&(machine.copied_bytes() as usize)));
+        run(machine, line);
+        assert_eq!(machine.copied_bytes() as usize / MIB, 1);
+    }
+}
+
+#[test]
 fn snapshot_and_copy_count_a_whole_string_that_is_replaced() {
     for line in ["SET k short", "DEL k", "RENAME k {k}2"] {
         let machine = &mut machine_at(LEVEL);
