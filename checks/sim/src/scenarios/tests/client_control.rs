@@ -172,6 +172,8 @@ fn pause_stops_the_writes_of_all_nodes() -> Result<(), String> {
 fn pause_waits_for_the_writes_that_have_started() -> Result<(), String> {
     const SLOW: &str = "for i = 1, 3000000 do end return redis.call('INCR', KEYS[1])";
     let world = &mut world_of_one_shard()?;
+    // The checker of lag must know that a short entry may use up a whole turn.
+    world.cluster.config.workload.scripts_percent = 1;
     let (operator, follower) = operator_and_follower(world)?;
     let writer = Conversation::open(world, follower)?;
     writer.send(world, &[&["EVAL", SLOW, "1", "n"] as &[&str]; 8]);
