@@ -429,9 +429,7 @@ impl ShardView<'_> {
         set_level(self.context.level);
         let done = self.admit_and_read(scope, args, out);
         if done.as_ref().is_err_and(Failure::is_of_work) {
-            // The host counts no bytes of a dropped reply.
-            spend((out.len() - start) / DROPPED_BYTES_PER_ELEMENT);
-            out.truncate(start);
+            drop_reply(start, out);
             return false;
         }
         finish_reply(done, start, out);
@@ -551,8 +549,15 @@ fn finish_reply(done: Result<(), Failure>, start: usize, out: &mut Vec<u8>) {
 
 #[cold]
 fn fail(failure: Failure, start: usize, out: &mut Vec<u8>) {
-    out.truncate(start);
+    drop_reply(start, out);
     failure.write_to(out);
+}
+
+/// Takes an unfinished reply back, and counts the work of writing it: the host counts only the
+/// bytes that it gets.
+fn drop_reply(start: usize, out: &mut Vec<u8>) {
+    spend((out.len() - start) / DROPPED_BYTES_PER_ELEMENT);
+    out.truncate(start);
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ pub const FORMER_DISK_IS_LOST: &str = "former-disk-is-lost";
 
 /// The reply bytes after which a turn begins no further pass, so that heartbeats are not delayed.
 pub const SERVED_BYTES_PER_TURN: usize = 16 << 20;
+/// The same for the other work of reads, which takes longer for each byte that it counts as.
+pub const READ_WORK_PER_TURN: usize = SERVED_BYTES_PER_TURN / 4;
 
 /// A node's settings. Every limit has a name; a full queue returns an error and never grows.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use flotilla_kv::execute::{WORK_PER_BYTE, charge};
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::{Connected, Event, Now, Output, WriteBatch};
 use flotilla_node_base::facts::Facts;
-use flotilla_node_base::options::SERVED_BYTES_PER_TURN;
+use flotilla_node_base::options::{READ_WORK_PER_TURN, SERVED_BYTES_PER_TURN};
 use flotilla_node_clients::status::report::Overview;
 use flotilla_node_clients::{Backend, Clients};
 use flotilla_node_cluster::Cluster;
@@ -176,6 +176,7 @@ impl Node {
     /// left or the turn's budget is used.
     fn run_passes(&mut self, now: Now) {
         let mut served = 0;
+        let mut worked = 0;
         for _ in 0..PASSES_MAX {
             self.serve_clients(now);
             self.flush_queues(now);
@@ -191,8 +192,10 @@ impl Node {
             shards.begin_heavy_turns(facts);
             // The bytes of replies, and other work in the same unit.
             served += shards.replies.bytes.len() + shards.replies.work;
+            worked += shards.replies.work;
             self.deliver_replies(now);
             if !self.has_work()
+                || worked >= READ_WORK_PER_TURN
                 || Branch::TurnEnds.or(served >= SERVED_BYTES_PER_TURN)
                 || !self.clients.has_budget()
             {

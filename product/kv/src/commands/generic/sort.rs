@@ -30,6 +30,9 @@ use crate::values::{Hash, Kind, ListEdit, Set, SortedSet, StringView, Value, lis
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
+/// Sorting an element, or looking its pattern up, takes as long as examining this many elements.
+const SORTING_WORK: usize = 4;
+
 const NOT_NUMBERS: Failure =
     Failure::Text(b"ERR One or more scores can't be converted into double");
 const FOREIGN_KEY: Failure = Failure::Text(
@@ -200,6 +203,7 @@ impl<'a> Source<'a> {
         let hasher = self.keyspace.hasher();
         let admit = |len: usize| {
             check_work(len)?;
+            reserve_work(len * SORTING_WORK)?;
             reserve(value.bytes() as usize + len * ELEMENT_OVERHEAD_BYTES)
         };
         if let Some(list) = list::rows_of(value) {
@@ -268,7 +272,7 @@ impl<'a> Source<'a> {
         if sorted.len().saturating_mul(order.get.len()) > work_max() {
             return Err(Failure::TooMuchWork);
         }
-        reserve_work(sorted.len() * order.get.len())?;
+        reserve_work(sorted.len() * order.get.len() * SORTING_WORK)?;
         for element in sorted {
             if order.get.is_empty() {
                 visitor(Some(element))?;

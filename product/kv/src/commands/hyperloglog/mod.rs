@@ -34,8 +34,10 @@ fn open(string: StringView<'_>) -> Result<Sketch<'_>, Failure> {
     string.short_text().and_then(Sketch::open).ok_or(NO_SKETCH)
 }
 
-/// The work of merging one sketch.
-const SKETCH_ELEMENTS: usize = 64;
+/// The work of a pass over the registers of one sketch.
+const SKETCH_ELEMENTS: usize = 700;
+/// Raising all registers of a sketch takes as long as this many passes.
+const RAISING_PASSES: usize = 4;
 
 /// Maximum number of keys in one command: each key costs as much as `REGISTERS` source bytes.
 const KEYS_MAX: usize = SOURCE_BYTES_MAX / REGISTERS;
@@ -89,6 +91,9 @@ pub(crate) fn pfcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
         match call.string(call.arg(1))? {
             Some(found) => {
                 let sketch = open(found.value)?;
+                if sketch.cached_count().is_none() {
+                    reserve_work(SKETCH_ELEMENTS)?;
+                }
                 sketch.count().ok_or(CORRUPTED)?
             }
             None => 0,
@@ -104,6 +109,7 @@ pub(crate) fn pfcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
 /// `PFMERGE destkey [sourcekey [sourcekey ...]]`
 pub(crate) fn pfmerge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let key = call.arg(1);
+    reserve_work(RAISING_PASSES * SKETCH_ELEMENTS)?;
     // The destination is a source too.
     let (union, is_dense) = union_of(call, call.args.iter().skip(1))?;
     let found = call.string(key)?;

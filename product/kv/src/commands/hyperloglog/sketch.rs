@@ -262,11 +262,15 @@ impl<'a> Sketch<'a> {
         self.bytes.to_mut()[HEADER - 1] |= STALE;
     }
 
+    /// The count that Redis has cached, unless a change has marked it as stale.
+    pub(super) fn cached_count(&self) -> Option<u64> {
+        let cached = self.bytes[8..HEADER].try_into().map(u64::from_le_bytes).ok()?;
+        (cached >> 63 == 0).then_some(cached)
+    }
+
     /// The estimated number of elements; `None` if the string is corrupted.
     pub(super) fn count(&self) -> Option<u64> {
-        let cached = self.bytes[8..HEADER].try_into().map(u64::from_le_bytes).ok()?;
-        // Redis has cached this count, and no change has marked it as stale.
-        if cached >> 63 == 0 {
+        if let Some(cached) = self.cached_count() {
             return Some(cached);
         }
         let mut registers = Registers::default();

@@ -311,12 +311,16 @@ impl Shape {
     }
 }
 
-/// Reserves the memory for building a sorted set of these members.
+/// Reserves the memory and the work for building a sorted set of these members.
 pub(super) fn reserve_members<'a>(members: impl Iterator<Item = &'a [u8]>) -> Result<(), Failure> {
     /// The memory of a member beside its texts: in the set's two trees, and in the list that builds
     /// them.
     const MEMBER_BYTES: usize = 96;
-    reserve(members.map(|member| 2 * member.len() + MEMBER_BYTES).sum())
+    /// Sorting and storing so many of these bytes takes as long as examining one element.
+    const BUILT_BYTES_PER_ELEMENT: usize = 16;
+    let bytes = members.map(|member| 2 * member.len() + MEMBER_BYTES).sum();
+    reserve(bytes)?;
+    reserve_work(bytes / BUILT_BYTES_PER_ELEMENT)
 }
 
 /// The end from which members are popped.
