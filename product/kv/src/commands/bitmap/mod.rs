@@ -22,7 +22,7 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::strings::check_read;
 use crate::execute::{
-    BYTES_PER_ELEMENT, Failure, Lookup, ReadCall, WriteCall, record_work, value_max,
+    BYTES_PER_ELEMENT, Failure, Lookup, ReadCall, WriteCall, record_work, reserve_work, value_max,
 };
 use crate::parse::until_nul;
 use crate::values::StringView;
@@ -145,7 +145,9 @@ fn begin_scan(value: StringView<'_>, bits: &Range<usize>) -> Result<(), Failure>
     };
     check_read(value, bytes)?;
     record_work(bytes / BYTES_PER_ELEMENT);
-    Ok(())
+    // A scan of bits takes several times as long as scripts have always counted.
+    const FURTHER_PASSES: usize = 3;
+    reserve_work(FURTHER_PASSES * bytes / BYTES_PER_ELEMENT)
 }
 
 /// Parses the unit of a range; `true` for bits.
