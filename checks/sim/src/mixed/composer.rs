@@ -227,7 +227,7 @@ impl Composer {
                 }
                 _ if is_typed && !types.contains(&spec.family.name()) => (2, 1),
                 _ if spec.level > level => (5, 1),
-                "del" | "pexpire" | "publish" | "xidmprecord" => (100, 4),
+                "del" | "pexpire" | "publish" | "xclaim" | "xidmprecord" => (100, 4),
                 _ if spec.has(Flag::Blocking) => (70, 4),
                 _ if is_typed => (60, if spec.is_write() { 3 } else { 2 }),
                 _ if spec.is_of_node() => (if spec.name == "spublish" { 50 } else { 6 }, 1),
