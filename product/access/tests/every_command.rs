@@ -91,5 +91,6 @@ fn only_an_unrestricted_user_may_send_the_writes_of_nodes() {
         }
     }
     // These are for operators, and change no user.
-    assert_eq!(granted, ["flotilla|cache", "flotilla|expiry", "flotilla|reserve"]);
+    let for_operators = ["cache", "expiry", "pausekeys", "quota", "reserve", "reservekeys"];
+    assert_eq!(granted, for_operators.map(|name| format!("flotilla|{name}")));
 }
