@@ -117,7 +117,9 @@ fn retry_with_more_memory_applies_the_request() {
     await_halts(&mut cluster);
     let (code, said) = cluster.run(&["retry"]);
     assert_eq!(code, Some(0), "{said}");
-    cluster.wait_until_well();
+    // Without optimization, a busy machine takes half a minute for this transaction.
+    let (code, said) = cluster.run(&["status", "--wait", "180"]);
+    assert_eq!(code, Some(0), "{said}");
     assert_eq!(cluster.wire(1).say("DBSIZE"), (STRINGS + 1).to_string());
 }
 
