@@ -42,10 +42,10 @@ class Cluster:
 
     def ask(self, number: int, request: str) -> str:
         """Returns a node's reply, or nothing while the node does not listen."""
-        with suppress(ConnectionError):
-            with socket.create_connection(("127.0.0.1", self.ports[number])) as link:
-                link.sendall(f"{request}\n".encode())
-                return link.makefile().readline()
+        address = ("127.0.0.1", self.ports[number])
+        with suppress(ConnectionError), socket.create_connection(address) as link:
+            link.sendall(f"{request}\n".encode())
+            return link.makefile().readline()
         return ""
 
     def execute(self, sql: str) -> None:

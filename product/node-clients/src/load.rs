@@ -15,6 +15,7 @@ use flotilla_kv::{Args, ArgsBuf};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::gate::Gate;
+use flotilla_node_base::health::import::ImportWatch;
 use flotilla_node_io::Io;
 use flotilla_node_io::transport::codec::{
     ClientsMessage, ControlAnswer, FoundClients, NodeReport, Rates, TopReport,
@@ -247,12 +248,12 @@ impl Overview<'_> {
                 .import
                 .iter()
                 .filter(|_| leads)
-                .map(|it| it.progress())
+                .map(ImportWatch::progress)
                 .collect();
         }
         let clients = self.clients.connections.iter().map(|caller| &caller.client);
         let importers = clients.filter(|client| client.name() == IMPORTER_NAME);
-        let bytes = importers.map(|client| client.received_bytes()).reduce(|sum, more| sum + more);
+        let bytes = importers.map(Client::received_bytes).reduce(|sum, more| sum + more);
         let line = |bytes| {
             let mebibytes = bytes as f64 / f64::from(1 << 20);
             format!("`flotilla import` has sent {mebibytes:.1} MiB to node {}", self.facts.me)

@@ -201,7 +201,8 @@ fn found_members_end_with_their_keys_or_by_forbid() {
 fn groups_of_deleted_keys_make_room_for_a_new_one() {
     let mut sharding = with_shards(1);
     let queue = |number: usize| group(&[&format!("q{number}:")], &[], GroupReason::UndeclaredKeys);
-    let full = (0..).take_while(|it| sharding.apply(&Edit::Add(queue(*it))).is_ok()).count();
+    let full =
+        (0..usize::MAX).take_while(|it| sharding.apply(&Edit::Add(queue(*it))).is_ok()).count();
     // The first queue has keys, and the second one has calls.
     let pins: Vec<_> = (0..full).map(|it| (format!("q{it}:"), u64::from(it == 0), 0)).collect();
     let mut sizes = measured(&pins, 0);

@@ -3,13 +3,13 @@
 //! The walk is that of eviction (`victims.rs`). It changes nothing, and counts as no use of a key.
 
 use super::{DatabaseSet, Keyspace, Position};
-use crate::values::Value;
 use crate::values::hash::Hash;
 use crate::values::keyed::Set;
 use crate::values::list::rows_of;
 use crate::values::sorted_set::SortedSet;
 use crate::values::stream::stream_of;
 use crate::values::string::StringView;
+use crate::values::{Rows, Value};
 
 /// A position in a walk over all keys. The default is the start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +57,7 @@ impl Keyspace {
             .or_else(|| Hash::of(&self.hasher, value, 0).map(Hash::len))
             .or_else(|| Set::of(&self.hasher, value).map(Set::len))
             .or_else(|| SortedSet::of(&self.hasher, value).map(SortedSet::len))
-            .or_else(|| rows_of(value).map(|rows| rows.len()))
+            .or_else(|| rows_of(value).map(Rows::len))
             .or_else(|| stream_of(value).map(|stream| stream.entries().len()));
         length.map_or_else(|| value.bytes(), |length| length as u64)
     }

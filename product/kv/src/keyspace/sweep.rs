@@ -14,6 +14,7 @@
 //! - A sweep waits at a locked key, as an ordinary purge does.
 
 use super::expiry::Expired;
+use super::item::ItemView;
 use super::{Keyspace, LockedKey, TableId};
 
 /// The least time between the starts of two sweeps. Redis looks for expired keys as often.
@@ -106,7 +107,7 @@ impl Keyspace {
             let due =
                 items.filter(|it| it.due_ms() == Some(due_ms) && !is_kept(database, it.key()));
             // Keys with the same hash come in the order of the table's layout.
-            let Some(item) = due.min_by_key(|item| item.key()) else {
+            let Some(item) = due.min_by_key(ItemView::key) else {
                 sweep.cursor = sweep.cursor.map(|it| it.after_key(due_ms, hash));
                 continue;
             };

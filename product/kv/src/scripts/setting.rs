@@ -165,7 +165,7 @@ impl<'a> ScriptSetting<'a> {
             b"L" => self.instructions_max = value.try_into().ok().map(u64::from_le_bytes),
             b"G" => self.growth_error = str::from_utf8(value).ok(),
             b"Q" => {
-                self.full_databases = DatabaseSet(value.try_into().map_or(0, u16::from_le_bytes))
+                self.full_databases = DatabaseSet(value.try_into().map_or(0, u16::from_le_bytes));
             }
             b"A" => self.answers.extend(Args::parse(name).map(|question| (question, value))),
             _ => {

@@ -15,6 +15,7 @@ use flotilla_shard::SLOTS;
 
 use super::{NodeAction, View, integer, ok};
 use crate::connection::Client;
+use crate::stats::hot_keys::HotKeys;
 use crate::stats::profile::WEIGHT_PER_MICRO;
 use crate::stats::tally::heaviest;
 use crate::status::top::sees_key;
@@ -52,7 +53,7 @@ impl HotKeysCommand {
     /// This node's answer, which counts a tracking that goes on, and the action on this node.
     pub(super) fn effect(&self, view: &dyn View) -> (FoundClients, Option<NodeAction>) {
         let tracking = view.stats().profile.hot_keys.as_deref();
-        let is_active = tracking.is_some_and(|it| it.is_active());
+        let is_active = tracking.is_some_and(HotKeys::is_active);
         let mut found = FoundClients { count: is_active.into(), ..FoundClients::default() };
         let acts = match self {
             Self::Start(_) | Self::Reset => !is_active,
@@ -239,8 +240,10 @@ fn write_report(client: &Client, report: &HotKeysReport, view: &dyn View, out: &
     if has_slots {
         write_slots(slots.iter().copied(), out);
     } else {
-        let own = own_slots(client, view).unwrap_or_else(|| vec![0..=SLOTS - 1]);
-        write_slots(own.into_iter().flatten(), out);
+        match own_slots(client, view) {
+            Some(own) => write_slots(own.into_iter().flatten(), out),
+            None => write_slots(0..SLOTS, out),
+        }
     }
     for (_, name, number) in numbers {
         write_number(name, number, out);
@@ -277,6 +280,8 @@ fn write_slots(slots: impl Iterator<Item = u16>, out: &mut Vec<u8>) {
             one => one,
         };
         encode::array_header(out, ends.len());
-        ends.iter().for_each(|slot| encode::integer(out, *slot));
+        for slot in ends {
+            encode::integer(out, *slot);
+        }
     }
 }

@@ -413,7 +413,9 @@ fn client_load(row: &Row, load: Load) -> Load {
 pub(crate) fn printable(name: &[u8]) -> String {
     let mut text = String::new();
     let escape = |bytes: &[u8], text: &mut String| {
-        bytes.iter().for_each(|byte| _ = write!(text, "\\x{byte:02x}"));
+        for byte in bytes {
+            _ = write!(text, "\\x{byte:02x}");
+        }
     };
     for chunk in name.utf8_chunks() {
         for letter in chunk.valid().chars() {

@@ -102,7 +102,9 @@ impl HotKeys {
     /// Counts the samples that a node has taken, by the hashes of their keys.
     pub(crate) fn add_samples(&mut self, samples: &[(u64, u32)], now_ms: u64) {
         self.age(now_ms);
-        samples.iter().for_each(|(hash, count)| self.count(*hash, *count));
+        for (hash, count) in samples {
+            self.count(*hash, *count);
+        }
     }
 
     /// Counts samples of the key with this hash.

@@ -51,6 +51,7 @@ pub struct TableJob {
 
 /// The work of a job. The options are empty until the job has run.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a replica has at most one job")]
 enum Task {
     Apply { paused: PausedEntry, watch: Watch, applied: Option<Applied> },
     Read(HeavyReads),

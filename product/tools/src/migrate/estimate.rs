@@ -173,7 +173,7 @@ fn add_document(key: &Key, reader: &mut Reader<'_>, samples: &mut [Sample]) -> a
         bytes += piece.text_bytes();
         match piece {
             Piece::Field(pair, _) if bytes <= VALUE_BYTES_MAX => {
-                texts.extend(pair.map(<[u8]>::to_vec))
+                texts.extend(pair.map(<[u8]>::to_vec));
             }
             Piece::Text(json) => texts.push(json.to_vec()),
             _ => {}

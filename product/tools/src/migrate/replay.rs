@@ -115,9 +115,10 @@ impl<'a> Step<'a> {
             b"select" => return Self::Select(number().unwrap_or(u64::MAX)),
             b"multi" => return Self::Begin,
             b"exec" => return Self::Commit,
-            b"script" | b"ping" | b"publish" | b"spublish" | b"replconf" => return Self::Nothing,
             // A cluster has no protection from eviction for single keys; see [`BLESSING_IS_LOST`].
-            b"bless" => return Self::Nothing,
+            b"script" | b"ping" | b"publish" | b"spublish" | b"replconf" | b"bless" => {
+                return Self::Nothing;
+            }
             _ if is_among(args, &INDEX_CHANGES) && !deletes_indexed_keys(args) => {
                 return Self::Indexes;
             }

@@ -178,7 +178,7 @@ fn entry_has_the_same_result_wherever_it_pauses() {
             assert_eq!(outcome, expected, "level {level}, after {passing} reservations");
             pauses > 0
         };
-        assert!((0..).take_while(pauses_at).count() > 10);
+        assert!((0..usize::MAX).take_while(pauses_at).count() > 10);
     }
 }
 
