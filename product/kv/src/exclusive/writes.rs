@@ -98,6 +98,7 @@ impl LockedKeys<'_> {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Handling, CallError> {
+        let written: Vec<Key> = self.write_set.keys().cloned().collect();
         // The earlier writes belong to the databases as they were before this command.
         self.write_back(state)?;
         let reply = self.run(state, args);
@@ -105,12 +106,38 @@ impl LockedKeys<'_> {
             match spec.role {
                 Role::FlushAll => self.databases.fill_with(Database::default),
                 Role::FlushDatabase => *self.database_mut(args.database()) = Database::default(),
-                _ => self.databases.swap(swapped_database(args, 1)?, swapped_database(args, 2)?),
+                _ => {
+                    let pair = [swapped_database(args, 1)?, swapped_database(args, 2)?];
+                    self.databases.swap(pair[0], pair[1]);
+                    self.write_expiring_again(state, written, pair)?;
+                }
             }
             self.add_write(args.into())?;
         }
         out.extend(reply);
         Ok(Handling::Answered)
+    }
+
+    /// Lets the `written` keys that expire count as new keys of the database that a swap has given
+    /// them. Such a key may expire before the commit, and the swap would then break no watch on it.
+    fn write_expiring_again(
+        &mut self,
+        state: &mut ShardState,
+        written: Vec<Key>,
+        pair: [usize; 2],
+    ) -> Result<(), CallError> {
+        for Key { database, name } in written {
+            let Some(side) = pair.iter().position(|it| *it == usize::from(database)) else {
+                continue;
+            };
+            let key = Key { database: pair[1 - side] as u8, name };
+            let record = self.serialize(state, &key)?;
+            if LentValue::all(&record).any(|value| value.exists() && !value.is_lasting()) {
+                self.add_to_write_set(state, key.clone())?;
+                self.write_set.insert(key, None);
+            }
+        }
+        Ok(())
     }
 
     /// Appends a write to the commit.
