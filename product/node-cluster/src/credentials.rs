@@ -92,7 +92,7 @@ pub(crate) struct ToldCredentials {
     troubles: Vec<Trouble>,
 }
 
-/// What the driver has last said about this node's files.
+/// The driver's latest report on this node's files.
 #[derive(Debug, Default)]
 pub(crate) struct Credentials {
     changed_secrets: Option<LinkSecrets>,

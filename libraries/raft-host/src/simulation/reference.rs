@@ -130,8 +130,8 @@ impl<M> Reference<M> {
         let Subject { node, count, past } = subject;
         let cause = match past {
             Past::Created => {
-                "That replica has only applied commands, so look first for a clock, a random \
-                 number or the order of a HashMap"
+                "The replica's machine has only applied commands, so look first for a clock, a \
+                 random number or the order of a HashMap"
             }
             Past::Restored => {
                 "That replica has restored a snapshot, so look first for state that `snapshot` \

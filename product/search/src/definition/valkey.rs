@@ -1,8 +1,8 @@
 //! Translates the `FT.INFO` of valkey-search 1.0 to 1.3 into the words of `FT.CREATE`.
 //!
-//! That module has a reply of its own shape. It shows most flags as pairs with 0 or 1, nests the
-//! options of a vector, and mixes statistics among the options of a field. An unknown option is
-//! passed on, so that the parser refuses it by its name.
+//! The reply of valkey-search differs from Redis's. The reply shows most flags as pairs with 0 or
+//! 1, nests the options of a vector, and mixes statistics among the options of a field. An unknown
+//! option is passed on, so that the parser refuses it by its name.
 
 use flotilla_resp::Value;
 
