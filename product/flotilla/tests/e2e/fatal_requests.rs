@@ -8,8 +8,9 @@ use std::time::Duration;
 use crate::support::{Cluster, flotilla_within, program, released_program, request, wait_for};
 
 const ADDRESS_SPACE_BYTES: u64 = 600 << 20;
-/// The fatal transaction makes this many strings of 8 kB.
-const STRINGS: usize = 80_000;
+/// The fatal transaction makes this many copies of a string of 60 kB, which is too short for pieces
+/// that the copies could share.
+const COPIES: usize = 11_000;
 /// With two shards, the keys with the tag `{a}` are in one, and `c` is in the other.
 const OTHER_SHARDS_KEY: &str = "c";
 
@@ -23,10 +24,11 @@ fn limited(mut cluster: Cluster) -> Cluster {
 fn send_transaction(cluster: &Cluster) {
     let mut wire = cluster.wire(1);
     assert_eq!(wire.say("SET {a}before 1"), "OK");
+    assert_eq!(wire.say("SETRANGE {a}source 59999 x"), "60000");
     assert_eq!(wire.say("MULTI"), "OK");
-    for first in (0..STRINGS).step_by(1_000) {
+    for first in (0..COPIES).step_by(1_000) {
         let command =
-            |number| request(&[b"SETRANGE", format!("{{a}}big{number}").as_bytes(), b"8000", b"x"]);
+            |number| request(&[b"COPY", b"{a}source", format!("{{a}}big{number}").as_bytes()]);
         let commands: Vec<u8> = (first..first + 1_000).flat_map(command).collect();
         wire.send(&commands).expect("it is connected");
         (0..1_000).for_each(|_| assert_eq!(wire.next_words(), "QUEUED"));
@@ -75,6 +77,7 @@ fn assert_skipped(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn fatal_request_halts_one_shard_until_it_is_skipped() {
     let mut cluster = limited(Cluster::of_shards(3, 2)).start();
     let (code, said) = cluster.run(&["skip"]);
@@ -83,13 +86,13 @@ fn fatal_request_halts_one_shard_until_it_is_skipped() {
     let request = await_halts(&mut cluster);
 
     let (code, said) = cluster.run(&["status"]);
-    assert!(code == Some(1) && said.contains("SETRANGE") && said.contains(&request), "{said}");
-    cluster.wait_until_it_says(1, "{a}big0");
+    assert!(code == Some(1) && said.contains("COPY") && said.contains(&request), "{said}");
+    cluster.wait_until_it_says(1, "{a}source");
     let write = format!("SET {OTHER_SHARDS_KEY} 1");
     wait_for("the other shard serves", || (cluster.wire(2).say(&write) == "OK").then_some(()));
     let status = cluster.report(2).expect("it runs");
     assert_eq!(status["unready"], serde_json::json!([]));
-    assert!(!status.to_string().contains("{a}big0"), "not every user may see keys");
+    assert!(!status.to_string().contains("{a}source"), "not every user may see keys");
 
     // A skip needs the word of all voters, and a halt outlasts a restart.
     cluster.kill(3);
@@ -99,7 +102,7 @@ fn fatal_request_halts_one_shard_until_it_is_skipped() {
     assert_eq!(supervise(&mut cluster, |it| fatal_request(it, 3).is_some()), 0);
 
     let (code, said) = cluster.run(&["skip"]);
-    assert!(code == Some(0) && said.contains("{a}big0"), "{said}");
+    assert!(code == Some(0) && said.contains("{a}source"), "{said}");
     assert_skipped(&cluster);
     cluster.running().into_iter().for_each(|place| cluster.kill(place));
     cluster.start_all();
@@ -107,6 +110,7 @@ fn fatal_request_halts_one_shard_until_it_is_skipped() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn retry_with_more_memory_applies_the_request() {
     let mut cluster = limited(Cluster::of_shards(1, 1)).start();
     send_transaction(&cluster);
@@ -117,13 +121,13 @@ fn retry_with_more_memory_applies_the_request() {
     await_halts(&mut cluster);
     let (code, said) = cluster.run(&["retry"]);
     assert_eq!(code, Some(0), "{said}");
-    // Without optimization, a busy machine takes half a minute for this transaction.
-    let (code, said) = cluster.run(&["status", "--wait", "180"]);
+    let (code, said) = cluster.run(&["status", "--wait", "60"]);
     assert_eq!(code, Some(0), "{said}");
-    assert_eq!(cluster.wire(1).say("DBSIZE"), (STRINGS + 1).to_string());
+    assert_eq!(cluster.wire(1).say("DBSIZE"), (COPIES + 2).to_string());
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn backup_from_data_names_the_request_and_skips_it() {
     let mut cluster = limited(Cluster::of_shards(1, 1)).start();
     send_transaction(&cluster);
@@ -137,7 +141,7 @@ fn backup_from_data_names_the_request_and_skips_it() {
     };
     assert_eq!(backup(&[]).0, None, "the replay dies");
     let (code, said) = backup(&[]);
-    assert!(code == Some(1) && said.contains("{a}big0"), "{said}");
+    assert!(code == Some(1) && said.contains("{a}source"), "{said}");
     let request = said.split("`--skip ").nth(1).and_then(|rest| rest.split('`').next());
     let request = request.expect("the error has the flag");
     let (code, said) = backup(&["--skip", request, "--skip", "1-1-1-1"]);
