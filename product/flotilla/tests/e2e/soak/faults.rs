@@ -10,8 +10,10 @@ use rustix::process::Signal;
 
 use super::deployment::{Deployment, PLACES};
 use super::ledger::{Counts, Ledger};
+use super::plan::Plan;
 use super::roster::Duty;
-use super::session::{Session, Setback, text};
+use super::rotation::Rotation;
+use super::session::{Session, Setback, claim, number, text};
 use super::workloads::reports;
 use super::{audit, strangers, workloads};
 use crate::archive::wait_until_archived;
@@ -66,6 +68,8 @@ pub(super) enum Fault {
     Regroup,
     /// Read leases are turned on and off, in turn.
     SwitchReads,
+    /// The secret, the certificate and the CA take one step of their rotation.
+    Rotate,
     /// The node at a place restarts with the program under test.
     Upgrade(usize),
     /// The node at a place restarts with the old release.
@@ -85,7 +89,8 @@ pub(super) fn strike_until(
 ) {
     thread::scope(|scope| {
         let shards = cluster.shards;
-        let mut operator = Operator { cluster, ledger, random, scope, added: 0, shards };
+        let rotation = Rotation::default();
+        let mut operator = Operator { cluster, ledger, random, scope, added: 0, shards, rotation };
         let plan = operator.cluster.plan;
         let is_upgrade = plan.begins_old();
         if is_upgrade {
@@ -121,6 +126,7 @@ struct Operator<'scope, 'env> {
     added: usize,
     /// The setting `shards`.
     shards: u64,
+    rotation: Rotation,
 }
 
 impl Operator<'_, '_> {
@@ -151,6 +157,7 @@ impl Operator<'_, '_> {
             | Fault::Migrate
             | Fault::Reshard
             | Fault::Regroup
+            | Fault::Rotate
             | Fault::SwitchReads => {
                 format!("{fault:?}")
             }
@@ -165,8 +172,8 @@ impl Operator<'_, '_> {
             }
             self.cluster.wait_until_serving();
         }
-        // The next fault may strike while keys move, or leases begin and end.
-        if !matches!(fault, Fault::Reshard | Fault::Regroup | Fault::SwitchReads) {
+        // The next fault may strike while keys move, or leases begin and end, or files change.
+        if !matches!(fault, Fault::Reshard | Fault::Regroup | Fault::SwitchReads | Fault::Rotate) {
             self.watch(500, 2_000);
         }
     }
@@ -220,6 +227,7 @@ impl Operator<'_, '_> {
             Fault::Reshard => self.reshard(),
             Fault::Regroup => self.regroup(),
             Fault::SwitchReads => self.switch_reads(),
+            Fault::Rotate => self.rotation.step(&mut self.cluster.nodes, self.random.word()),
             Fault::Remove => self.remove(place),
             Fault::Follow => self.follow_and_cut_over(&running),
             Fault::Archive => self.restore_archive(),
@@ -451,7 +459,8 @@ impl Operator<'_, '_> {
         self.restore_and_audit(&archive, &before);
     }
 
-    /// A second cluster follows this one as it would follow a Redis, while a node restarts.
+    /// A second cluster follows this one as it would follow a Redis, while a node restarts. Of
+    /// several shards it takes only database 0, and serves another database meanwhile.
     fn follow_and_cut_over(&mut self, running: &[usize]) {
         let first = self.random.position(running.len());
         let (source, victim) = (running[first], running[(first + 1) % running.len()]);
@@ -460,11 +469,19 @@ impl Operator<'_, '_> {
         let url = format!("rediss://:{password}@{}", nodes.address(source));
         let mut import = second.nodes.verb(&["import", &url, "--follow", "--replace"]);
         import.arg("--source-tls-ca").arg(nodes.file("ca.pem"));
+        let is_partial = self.cluster.shards > 1;
+        if is_partial {
+            import.args(["--db", "0"]);
+            count_in_own_database(&mut second.session(0), 1);
+        }
         let mut importer = Process::start(import, &second.nodes.file("log-of-importer"));
         wait_for("the copy", || importer.printed().contains("following the source").then_some(()));
         self.cluster.nodes.kill(victim);
         self.go_on_without_a_node();
         self.start(victim);
+        if is_partial {
+            count_in_own_database(&mut second.session(0), 2);
+        }
         let (before, mark) = (self.ledger.counts(), self.random.word() >> 1);
         self.cluster.session(mark).insist("a mark behind the counts", |session| {
             session.run(&format!("SET {{counts}}:mark {mark}")).map(drop)
@@ -512,12 +529,24 @@ impl Operator<'_, '_> {
         second.session(self.random.word()).insist("the audit of a restored backup", |session| {
             session.run("FCALL version 0")?;
             workloads::fits_budget(session)?;
+            if self.cluster.plan == Plan::Everything {
+                workloads::quotas::check_setting(session)?;
+            }
             if self.cluster.plan.has_reports() {
                 reports::check_index(session)?;
             }
             audit::check(session, self.ledger, before)
         });
     }
+}
+
+/// Increments a key of a database that no import touches. The key must reach this value.
+fn count_in_own_database(session: &mut Session, expected: i64) {
+    session.insist("a write beside an import", |session| {
+        let count = number(&session.pipeline(&["SELECT 5", "INCR own"])?[1])?;
+        claim!(count == expected, "the cluster's own key counts {count}, not {expected}");
+        Ok(())
+    });
 }
 
 /// Sends `BGSAVE` and waits for its end, as a backup script does. Returns whether it has succeeded.

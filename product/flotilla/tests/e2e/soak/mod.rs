@@ -19,6 +19,7 @@ mod ledger;
 mod memory_cgroup;
 mod plan;
 mod roster;
+mod rotation;
 mod session;
 mod strangers;
 mod workloads;
@@ -89,6 +90,7 @@ fn soak(plan: Plan, shards: u64) {
     let mut session = cluster.session(random.word());
     if plan == Plan::Everything {
         session.insist("the ballast is written", workloads::fill);
+        session.insist("the quota is set", workloads::quotas::prepare);
     }
     session.insist("the first keys are written", workloads::prepare);
     if plan != Plan::Migration {

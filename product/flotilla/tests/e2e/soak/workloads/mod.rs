@@ -9,6 +9,7 @@ mod keys;
 mod library;
 mod programs;
 mod queues;
+pub(super) mod quotas;
 pub(super) mod reports;
 mod search;
 
@@ -65,6 +66,7 @@ pub(super) fn all() -> Vec<Workload> {
     all.push(cluster_clients::workload());
     all.push(library::forwarded_cursors());
     all.extend(caches::workloads());
+    all.push(quotas::workload());
     all.extend(programs::workloads());
     all.push(programs::sums());
     all.push(bank::long_scripts());
