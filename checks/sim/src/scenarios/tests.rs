@@ -22,6 +22,7 @@ mod slow_reads;
 mod split_networks;
 mod splits;
 mod subscribers;
+mod workloads;
 
 use flotilla_resp::Value;
 use flotilla_shard::ShardId;
@@ -104,6 +105,18 @@ fn destination_behind_misleading_options_lands_in_its_shard() -> Result<(), Stri
             assert_eq!(replies, [Value::Integer(1), Value::Integer(1)], "{call:?}");
         }
     }
+    Ok(())
+}
+
+#[test]
+fn swap_breaks_the_watch_on_a_key_that_expires_before_the_commit() -> Result<(), String> {
+    const SWAP: &str = "redis.call('SET', 'k', 1, 'PX', 1) return redis.call('SWAPDB', 0, 1)";
+    let world = &mut world_of_three_shards()?;
+    let watcher = Conversation::open(world, 0)?;
+    watcher.ask(world, &[&["SELECT", "1"], &["WATCH", "k"]])?;
+    Conversation::open(world, 1)?.ask(world, &[&["EVAL", SWAP, "0"]])?;
+    let replies = watcher.ask(world, &[&["MULTI"], &["SET", "k", "2"], &["EXEC"]])?;
+    assert_eq!(replies[2], Value::Null);
     Ok(())
 }
 
