@@ -700,6 +700,7 @@ impl Replica {
                 Some(part) => jobs.add_job(self.shard, part),
                 None => restorer.chunk(&content).map_err(|error| error.to_string())?,
             }
+            jobs.is_turn_used = restorer.is_within_tree();
             *next += 1;
             return Ok(Some(*next));
         }

@@ -140,7 +140,7 @@ impl Node {
             // Committed entries come first, so that this turn's reads find them applied.
             shards.apply_backlog(facts, io, now);
             shards.apply_budget.renew();
-            shards.watch_loading(io, now);
+            shards.watch_loading(facts, io, now);
             shards.watch_clocks(facts, io, now);
             shards.update_indexes(facts, io);
             self.resume_reads();

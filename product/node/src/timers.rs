@@ -48,6 +48,7 @@ impl Node {
             .min(shards.next_entry_at(facts))
             .min(shards.next_barrier_timer_at())
             .min(shards.next_sending_at(facts))
+            .min(shards.loading.deadline(facts.last_now.time))
             .min(shards.full_disk.deadline())
             .min(shards.handbacks.deadline())
             .min(shards.idle_check.deadline())

@@ -139,6 +139,11 @@ impl Decoder {
         self.hasher.is_some() && !self.has_end && self.open.is_none() && self.tree.is_none()
     }
 
+    /// Whether the next chunk continues the entries of a tree.
+    pub(super) fn is_within_tree(&self) -> bool {
+        self.tree.is_some()
+    }
+
     /// Passes the pieces of the next chunk to `take`. The work is linear in the chunk's length.
     ///
     /// # Errors

@@ -100,6 +100,11 @@ impl Restorer {
         Ok(())
     }
 
+    /// Whether the last chunk has ended within a large collection.
+    pub fn is_within_tree(&self) -> bool {
+        self.decoder.is_within_tree()
+    }
+
     /// The number of parts that are detached.
     pub fn detached(&self) -> usize {
         Arc::strong_count(&self.token) - 1

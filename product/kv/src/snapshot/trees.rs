@@ -12,12 +12,16 @@ use smallvec::SmallVec;
 
 use super::{BODY, BODY_HEADER, BODY_MIN, length};
 use crate::args::{Malformed, Reader};
+use crate::execute::charge;
 use crate::hashing::KeyHasher;
 use crate::keyspace::{OldItem, Written};
 use crate::values::element::{Element, LONG, payload_len};
 use crate::values::slice_writer::SliceWriter;
 use crate::values::stream::row_width;
 use crate::values::{Kind, Large};
+
+/// The work of loading one entry, beside that of its bytes.
+const ENTRY_WORK: u64 = 100;
 
 /// Appends a body piece with as much of a tree's key and entries as fits before `out` reaches
 /// `limit`; returns the new progress. The key counts as the first entry.
@@ -143,6 +147,7 @@ impl OpenTree {
             taken = bytes.len() - reader.left();
             let order = Malformed::new("snapshot: an entry out of order");
             self.large.push_loaded(hasher, word, &entry).ok_or(order)?;
+            charge(ENTRY_WORK);
         }
         Ok(taken)
     }

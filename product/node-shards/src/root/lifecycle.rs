@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use flotilla_kv::snapshot::DetachedPart;
-use flotilla_node_base::event::{Notice, Now, Output, ReadChunk};
+use flotilla_node_base::event::{Notice, Now, Output};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
 use flotilla_raft::{Entry, Index, Input, ReplicaId};
@@ -18,6 +18,7 @@ use flotilla_shard::ShardId;
 use crate::Shards;
 use crate::replica::Replica;
 use crate::replica::watch::Watch;
+use crate::snapshots::load::ArrivedChunk;
 
 impl Shards {
     /// Starts a replica with its recovered state. Only an added shard has `first_voters`.
@@ -56,16 +57,21 @@ impl Shards {
         }
     }
 
-    /// Loads a chunk that the driver has read, or gives the snapshot up after an error.
-    pub(super) fn load_chunk(
-        &mut self,
-        facts: &Facts,
-        io: &mut Io,
-        shard: ShardId,
-        (index, number): (Index, u32),
-        result: Result<ReadChunk, String>,
-        now: Now,
-    ) {
+    /// Loads the chunks that the driver has read, as far as this turn has time.
+    pub(super) fn load_arrived(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        while !self.loading.is_turn_used
+            && let Some(chunk) = self.loading.arrived.pop_front()
+        {
+            self.load_chunk(facts, io, chunk, now);
+        }
+    }
+
+    /// Loads a chunk if its replica waits for it, or gives the snapshot up after an error.
+    fn load_chunk(&mut self, facts: &Facts, io: &mut Io, chunk: ArrivedChunk, now: Now) {
+        let ArrivedChunk { shard, index, number, result } = chunk;
+        if !self.replicas.get(shard).is_some_and(|replica| replica.awaits_chunk(index, number)) {
+            return;
+        }
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let loaded = result.and_then(|read| {
             replica.load(index, number, read.chunks, read.chunk, &mut self.loading)
@@ -118,8 +124,10 @@ impl Shards {
         }
     }
 
-    /// Rejects queued requests and notifies the operator if loading takes long.
-    pub fn watch_loading(&mut self, io: &mut Io, now: Now) {
+    /// Ends the turn's loading. If loading takes long, rejects queued requests and tells the operator.
+    pub fn watch_loading(&mut self, facts: &Facts, io: &mut Io, now: Now) {
+        self.load_arrived(facts, io, now);
+        self.loading.is_turn_used = false;
         self.loading.watch(io, &mut self.replicas, &mut self.replies, now.time);
     }
 

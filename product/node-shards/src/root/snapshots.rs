@@ -18,6 +18,7 @@ use crate::Shards;
 use crate::cut::CutSnapshot;
 use crate::leader::barriers::Answers;
 use crate::snapshots::Snapshots;
+use crate::snapshots::load::ArrivedChunk;
 use crate::snapshots::on_request::SnapshotAnswer;
 use crate::snapshots::receive::Received;
 use crate::snapshots::send::TransferStep;
@@ -132,11 +133,8 @@ impl Shards {
                 self.end_sending(facts, io, key, None, now);
             }
         }
-        let awaits =
-            self.replicas.get(shard).is_some_and(|replica| replica.awaits_chunk(index, number));
-        if awaits {
-            self.load_chunk(facts, io, shard, (index, number), result, now);
-        }
+        self.loading.arrived.push_back(ArrivedChunk { shard, index, number, result });
+        self.load_arrived(facts, io, now);
     }
 
     /// Handles a snapshot chunk from a leader.

@@ -11,12 +11,17 @@
 //! A *part* is a chunk with the keys of some slots. A job builds the part, and the event loop
 //! attaches the result to the table. `root/lifecycle.rs` calls [`Loading::load_next`] whenever a
 //! load ends or becomes possible.
+//!
+//! No job can build the chunks of a long key, and each may have 100,000 elements. So the event loop
+//! loads only one such chunk in a turn.
+
+use std::collections::VecDeque;
 
 use flotilla_kv::snapshot::DetachedPart;
-use flotilla_node_base::event::{Notice, Output};
+use flotilla_node_base::event::{Notice, Output, ReadChunk};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
-use flotilla_raft::Time;
+use flotilla_raft::{Index, Time};
 use flotilla_shard::ShardId;
 
 use crate::replica::Replica;
@@ -34,6 +39,16 @@ pub const REJECT_AFTER_MICROS: u64 = 500_000;
 /// The interval between progress notices, microseconds.
 const NOTICE_MICROS: u64 = 1_000_000;
 
+/// A chunk that the driver has read.
+#[derive(Debug)]
+pub(crate) struct ArrivedChunk {
+    pub(crate) shard: ShardId,
+    /// The index of the snapshot.
+    pub(crate) index: Index,
+    pub(crate) number: u32,
+    pub(crate) result: Result<ReadChunk, String>,
+}
+
 /// The timing and the jobs of the current loading phase.
 #[derive(Debug, Default)]
 pub struct Loading {
@@ -45,6 +60,10 @@ pub struct Loading {
     detached: Vec<(ShardId, DetachedPart)>,
     /// While jobs have this many parts of a table, the event loop loads the next part itself.
     detached_max: usize,
+    /// The chunks that wait for the event loop.
+    pub(crate) arrived: VecDeque<ArrivedChunk>,
+    /// Whether this turn has loaded a chunk of a long key.
+    pub(crate) is_turn_used: bool,
 }
 
 impl Loading {
@@ -105,6 +124,11 @@ impl Loading {
             let percent = replicas.loaded_percent().unwrap_or(100);
             io.notice(Notice::Loading { percent });
         }
+    }
+
+    /// The time of the next turn: `now`, if chunks wait.
+    pub fn deadline(&self, now: Time) -> Time {
+        if self.arrived.is_empty() { Time::NEVER } else { now }
     }
 
     /// Leaves a part of a shard's snapshot to a job.

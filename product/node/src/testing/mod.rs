@@ -331,13 +331,19 @@ impl Host {
 
     /// Answers the oldest read.
     pub(crate) fn read(&mut self) {
+        self.read_without_turn();
+        self.turn();
+    }
+
+    /// The same, and the node's turn goes on.
+    pub(crate) fn read_without_turn(&mut self) {
         let (shard, index, number) = self.reads.pop_front().expect("a read is pending");
         let kept = &self.disk[&shard];
         assert_eq!(kept.snapshot.index, index);
         let chunks = u32::try_from(kept.chunks.len()).expect("few chunks");
         let chunk = kept.chunks.get(number as usize).cloned();
         let result = Ok(ReadChunk { digest: 0, chunks, chunk });
-        self.tell(Event::SnapshotChunk { shard, index, number, result });
+        self.node.handle(self.now, Event::SnapshotChunk { shard, index, number, result });
     }
 
     pub(crate) fn ask(&mut self, command: &str) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_node_base::event::{Event, MemoryUse};
+use flotilla_node_base::event::{Event, MemoryUse, Output};
 use flotilla_node_shards::snapshots::load::{READ_AHEAD, REJECT_AFTER_MICROS};
 use flotilla_shard::{META, ShardId};
 
@@ -132,4 +132,24 @@ fn a_cache_that_loads_above_its_limit_blocks_no_writes() {
         ..MemoryUse::default()
     }));
     assert!(host.status().loaded_percent.is_some() && !host.status().memory_full);
+}
+
+#[test]
+fn turn_loads_one_chunk_of_a_long_list() {
+    let mut host = Host::start(None, BTreeMap::new());
+    for _ in 0..VALUES {
+        host.ask(&format!("RPUSH list {}", "x".repeat(VALUE_BYTES)));
+        host.wait(20_000);
+    }
+    host.wait(1_000_000);
+    let mut host = host.restart();
+    while host.reads.len() < READ_AHEAD as usize {
+        host.read();
+    }
+    // All chunks arrive in one turn. Each loaded chunk causes the read of a further one.
+    (0..READ_AHEAD).for_each(|_| host.read_without_turn());
+    let mut outputs = Vec::new();
+    _ = host.node.end_turn(host.now, &mut outputs);
+    assert_eq!(outputs.iter().filter(|it| matches!(it, Output::SnapshotRead { .. })).count(), 1);
+    assert!(host.node.deadline() <= host.now.time, "the next turn begins at once");
 }
