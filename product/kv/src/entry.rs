@@ -49,6 +49,9 @@ use crate::command::find;
 /// The slot of a command that concerns its whole shard.
 pub const WHOLE_SHARD: u16 = 0xFFFF;
 
+/// An emptied list of commands or answers keeps room for this many, which few entries exceed.
+pub const KEPT_COMMANDS: usize = 4 << 10;
+
 const FORMAT: u8 = 1;
 const FORMAT_WITH_GRANT: u8 = 5;
 /// Stands in place of the number of pending positions if a batch has no such list.

@@ -60,7 +60,9 @@ pub(crate) use memory::{reserve, reserve_popped, reserve_reply};
 pub use meter::MemoryWait;
 pub(crate) use meter::{MemoryNeeds, Meter, UNDONE_KEY_BYTES, Verdict, may_need_memory};
 pub use work::with_read_limit;
-pub use work::{WORK_PER_BYTE, charge, charged, read_reply_error, reply_too_long};
+pub use work::{
+    COPY_WORK_PER_BYTE, WORK_PER_BYTE, charge, charged, read_reply_error, reply_too_long,
+};
 pub(crate) use work::{full_reply_max, json_bytes_max, value_max};
 
 use crate::args::Args;

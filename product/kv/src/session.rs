@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use flotilla_resp::encode;
 
-use crate::entry::{ChunkHead, Origin};
+use crate::entry::{ChunkHead, KEPT_COMMANDS, Origin};
 use crate::hashing::{hash_bytes, hash_words};
 pub use crate::limits::UNSETTLED_REPLY_BYTES_MAX;
 use crate::transactions::TransactionId;
@@ -272,6 +272,7 @@ impl Session {
             // Usually all records are acked, so there is no need to sum their lengths.
             self.reply_bytes = 0;
             self.records.clear();
+            self.records.shrink_to(KEPT_COMMANDS);
         } else {
             let replies = self.records.range(..acked).map(|(_, record)| record.reply.len());
             self.reply_bytes -= replies.sum::<usize>();

@@ -546,8 +546,9 @@ fn read_by_lease(
         client
             .try_reply(|args, out| shards.read_by_lease(facts, shard, slot.0, spec, args, out).ok())
     });
+    // A read that has turned out to be heavy has taken time too.
+    caller.on_local_read(reply_bytes.unwrap_or(0) + work);
     let Some(bytes) = reply_bytes else { return false };
-    caller.on_local_read(bytes + work);
     stats.leased_reads += 1;
     // This only tells the simulator that the case has occurred.
     if caller.client.port_kind() == PortKind::Cluster {

@@ -41,6 +41,7 @@ pub mod shard_reply;
 mod window;
 
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::charge;
 use flotilla_kv::{Args, ArgsBuf, WatchCheck};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
@@ -58,6 +59,9 @@ pub use reply_to::{BlockedRequest, CoordinatorRequest, FeedRequest, ReplyTo, Ver
 pub use request::{Request, RequestList, positions_of};
 pub use shard_reply::{ReplyKind, ShardReply};
 use window::{LONG_BYTES, Window};
+
+/// The work of making and sending one request of the node, such as a part of a transaction.
+const OWN_REQUEST_WORK: u64 = 200;
 
 /// This node's pending requests to all shards.
 #[derive(Debug, Default)]
@@ -128,6 +132,7 @@ impl Requests {
         submission: Submission,
     ) -> bool {
         let Some(mut queue) = self.queue(shard) else { return false };
+        charge(OWN_REQUEST_WORK);
         // No client's order needs to be kept, so the counts are discarded.
         queue.submit(kind, submission, &mut OpenRequests::default());
         true

@@ -29,6 +29,11 @@ impl Requests {
         self.queues.active().map(RequestQueue::bytes).sum()
     }
 
+    /// Frees the room that bursts of writes have left in the empty queues.
+    pub fn shrink_empty_queues(&mut self) {
+        self.queues.values_mut().for_each(RequestQueue::shrink_if_empty);
+    }
+
     /// Whether a request for a log is pending.
     pub fn has_writes(&self) -> bool {
         self.queues.active().any(|queue| queue.lowest_pending().is_some())

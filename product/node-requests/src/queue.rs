@@ -69,7 +69,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use flotilla_kv::Args;
-use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::entry::{KEPT_COMMANDS, WHOLE_SHARD};
 use flotilla_kv::execute::padding;
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::ConnId;
@@ -559,6 +559,13 @@ impl RequestQueue {
     /// The bytes of the pending requests, without the postponed reads.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Frees the room that a burst of writes has left in an empty queue.
+    pub(crate) fn shrink_if_empty(&mut self) {
+        if self.writes.is_empty() {
+            self.writes.shrink_to(KEPT_COMMANDS);
+        }
     }
 
     /// Bytes of the pending long writes.

@@ -163,9 +163,7 @@ fn next_token(replicas: &Replicas, present: Option<(ShardId, u64)>) -> Option<(S
     let is_in_use = |replica: &Replica| {
         let is_in_flight =
             replica.lead.as_ref().is_some_and(|it| it.grants.final_index > replica.applied);
-        let awaits_job =
-            replica.needs_job() && replica.machine().and_then(Machine::memory_wait).is_some();
-        is_in_flight || awaits_job || replica.is_offloaded()
+        is_in_flight || replica.is_offloaded()
     };
     if present.and_then(|(shard, _)| replicas.get(shard)).is_some_and(is_in_use) {
         return present;

@@ -9,8 +9,8 @@
 
 use std::ops::Range;
 
-use flotilla_kv::entry::Origin;
-use flotilla_kv::execute::take_spent;
+use flotilla_kv::entry::{KEPT_COMMANDS, Origin};
+use flotilla_kv::execute::{COPY_WORK_PER_BYTE, charge, take_spent};
 use flotilla_kv::rare::Limit;
 use flotilla_node_io::transport::codec::RefusalReason;
 use flotilla_shard::ShardId;
@@ -133,6 +133,7 @@ impl Replies {
             self.bytes = reply;
             return 0;
         }
+        charge(reply.len() as u64 * COPY_WORK_PER_BYTE);
         self.store(&reply).start
     }
 
@@ -144,6 +145,7 @@ impl Replies {
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
         self.items.clear();
+        self.items.shrink_to(KEPT_COMMANDS);
         self.work = 0;
         self.have_room = false;
     }

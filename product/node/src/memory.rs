@@ -59,6 +59,7 @@ impl Node {
             io.pool = BufferPool::default();
             shards.replies.bytes.shrink_to_fit();
         }
+        requests.shrink_empty_queues();
         shards.spend_budget(facts);
         let sharing_queues = facts.data_shards.len().clamp(1, SHARING_QUEUES_MAX);
         // The limit holds for each queue, so the queues divide the share. The option is the

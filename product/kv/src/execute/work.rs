@@ -35,6 +35,9 @@ pub(super) const REPLY_BYTES_PER_ELEMENT: usize = 100;
 /// The work of one byte of an entry or of a reply, in the units of [`charge`].
 pub const WORK_PER_BYTE: u64 = 8;
 
+/// The work of copying one byte of a long reply.
+pub const COPY_WORK_PER_BYTE: u64 = 1;
+
 thread_local! {
     /// The sum of [`charge`].
     static CHARGED: Cell<u64> = const { Cell::new(0) };

@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use crate::entry::{ChunkHead, Origin};
+use crate::entry::{ChunkHead, KEPT_COMMANDS, Origin};
 
 /// The outcomes and replies of the commands of applied entries.
 #[derive(Clone, Debug, Default)]
@@ -89,6 +89,7 @@ impl Answers {
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 1 << 20;
         self.list.clear();
+        self.list.shrink_to(KEPT_COMMANDS);
         self.closed_epochs.clear();
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use flotilla_kv::command::Route;
-use flotilla_kv::execute::charge;
+use flotilla_kv::execute::{COPY_WORK_PER_BYTE, charge};
 use flotilla_resp::{downgrade, encode};
 
 use super::shared_messages::Backlog;
@@ -59,9 +59,6 @@ const CONVERTED_INLINE_BYTES_MAX: usize = 1 << 20;
 /// A converted reply has this much room for the replies behind it. Otherwise the event loop would
 /// copy the whole reply to append the next one.
 const CONVERTED_SPARE_BYTES: usize = 64 << 10;
-
-/// The work of copying one byte of a long reply, about nanoseconds.
-const COPY_WORK_PER_BYTE: u64 = 1;
 
 /// A long reply that a job converts to RESP2, item by item.
 #[derive(Debug)]

@@ -450,11 +450,10 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
             });
         }
     }
-    if is_whole && reply.is_full() {
-        return Err(Failure::ReplyTooLong);
-    }
+    let is_too_long = is_whole && reply.is_full();
+    // The work of a failed read counts by the bytes that it leaves in `out`.
     reply.finish(out);
-    Ok(())
+    if is_too_long { Err(Failure::ReplyTooLong) } else { Ok(()) }
 }
 
 /// The id after which an `XREAD` with the argument `id` reads a stream.

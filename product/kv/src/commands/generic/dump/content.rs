@@ -21,6 +21,8 @@ const TEXT_COPIES: usize = 3;
 /// The memory of an element beside its texts: their allocations, and its places in a growing list
 /// and in the value.
 const PIECE_OVERHEAD_BYTES: usize = 128;
+/// Copying an element and inserting it into a tree takes as long as examining this many.
+const PIECE_ELEMENTS: usize = 4;
 
 const BAD_FORMAT: Failure = Failure::Text(b"ERR Bad data format");
 
@@ -89,7 +91,7 @@ impl Content {
             Piece::Field([field, value], _) => field.len() + value.len(),
             _ => 0,
         };
-        reserve_work(1)?;
+        reserve_work(PIECE_ELEMENTS)?;
         reserve(text_bytes * TEXT_COPIES + PIECE_OVERHEAD_BYTES)?;
         match piece {
             Piece::Text(text) => self.texts.push(text.to_vec()),
