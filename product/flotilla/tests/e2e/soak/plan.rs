@@ -83,8 +83,9 @@ impl Plan {
                 others.extend([Fault::Kill, Fault::KillAll, Fault::Pause]);
                 others.extend([Fault::Backup, Fault::Archive, Fault::BackupFromData]);
                 others.extend([Fault::Follow, Fault::Reshard, Fault::Reshard]);
-                others.extend([Fault::Regroup, Fault::SwitchReads, Fault::Rotate].repeat(3));
+                others.extend([Fault::Regroup, Fault::SwitchReads].repeat(3));
                 others.extend(AILMENTS.map(Fault::Sick));
+                others.extend([Fault::Rotate; 3]);
             }
             Self::Chaos => {
                 let shards = (0..=shards as u32).cycle().take(KILLS_PER_ROUND);
