@@ -222,6 +222,11 @@ impl User {
         known > 0
     }
 
+    /// Whether both users have the same passwords.
+    pub fn has_passwords_of(&self, other: &Self) -> bool {
+        self.passwords == other.passwords
+    }
+
     /// Whether [`User::check`] allows everything, so that callers can skip the check.
     #[inline]
     pub fn is_unrestricted(&self) -> bool {

@@ -10,10 +10,11 @@
 //! `first_users.rs` stores the replacement. Once a password waits no longer, the driver takes it
 //! for the node's own.
 
+use std::sync::Arc;
+
 use flotilla_access::PasswordHash;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::log_line::{LogLine, LogTopic};
-use flotilla_node_base::options::FirstUsers;
 use flotilla_node_cluster::Cluster;
 use flotilla_node_cluster::credentials::PasswordSpread;
 use flotilla_node_io::Io;
@@ -52,7 +53,8 @@ impl Acl {
         self.settled_password = Some(new);
         if replaces {
             let former = facts.options.password.unwrap_or(new);
-            self.unstored = Some(Unstored::new(FirstUsers::ChangedPassword { former, new }));
+            let user = Arc::clone(self.users.default_user());
+            self.unstored = Some(Unstored::of_change(former, new, user));
             self.are_stored_users = false;
             self.is_outdated = true;
             io.log(LogLine::warning(LogTopic::Audit, IS_REPLACED));

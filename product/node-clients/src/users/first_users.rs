@@ -9,8 +9,9 @@
 //! then count as usual, until the next start.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use flotilla_access::{DEFAULT, User};
+use flotilla_access::{DEFAULT, PasswordHash, User};
 use flotilla_kv::{Metadata, MetadataChange, MetadataKind, change_metadata};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::options::FirstUsers;
@@ -25,6 +26,8 @@ use super::revocations::users_in;
 #[derive(Debug)]
 pub(super) struct Unstored {
     users: FirstUsers,
+    /// For a changed password: the user `default` at the time of the decision.
+    replaced: Option<Arc<User>>,
     progress: Progress,
 }
 
@@ -40,7 +43,12 @@ enum Progress {
 
 impl Unstored {
     pub(super) fn new(users: FirstUsers) -> Self {
-        Self { users, progress: Progress::DueAt(Time(0)) }
+        Self { users, replaced: None, progress: Progress::DueAt(Time(0)) }
+    }
+
+    /// Replaces a password of this user `default`, unless its passwords change before that.
+    pub(super) fn of_change(former: PasswordHash, new: PasswordHash, user: Arc<User>) -> Self {
+        Self { replaced: Some(user), ..Self::new(FirstUsers::ChangedPassword { former, new }) }
     }
 
     /// Changes stored users into those that the start asks for.
@@ -61,6 +69,12 @@ impl Unstored {
                 }
             }
             FirstUsers::ChangedPassword { former, new } => {
+                // Another node has made the change first, and a client may have revoked it since.
+                if let Some((user, replaced)) = stored.get(DEFAULT).zip(self.replaced.as_ref())
+                    && !user.has_passwords_of(replaced)
+                {
+                    return;
+                }
                 let built_in = || User::unlimited(DEFAULT, Some(*former));
                 let user = stored.entry(DEFAULT.to_vec()).or_insert_with(built_in);
                 // Only a password that the user has can be removed.
@@ -141,5 +155,24 @@ impl Acl {
     /// Whether the meta shard has the users of the start, if there are any.
     pub(crate) fn has_stored_first_users(&self) -> bool {
         self.unstored.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_change_of_password_brings_no_revoked_one_back() {
+        let [old, new, later] = [b"old", b"new", b"lat"].map(|it| PasswordHash::of(it));
+        let user = |password| User::unlimited(DEFAULT, Some(password));
+        let change = Unstored::of_change(old, new, Arc::new(user(old)));
+        let passwords_after = |stored| {
+            let mut users = BTreeMap::from([(DEFAULT.to_vec(), user(stored))]);
+            change.impose(&mut users);
+            [old, new, later].map(|password| users[DEFAULT].has_password(&password))
+        };
+        assert_eq!(passwords_after(old), [false, true, false]);
+        assert_eq!(passwords_after(later), [false, false, true]);
     }
 }
