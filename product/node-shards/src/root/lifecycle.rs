@@ -124,7 +124,7 @@ impl Shards {
         }
     }
 
-    /// Ends the turn's loading. If loading takes long, rejects queued requests and tells the operator.
+    /// Ends the turn's loading. A long load rejects queued requests, and notifies the operator.
     pub fn watch_loading(&mut self, facts: &Facts, io: &mut Io, now: Now) {
         self.load_arrived(facts, io, now);
         self.loading.is_turn_used = false;

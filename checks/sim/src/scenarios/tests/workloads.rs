@@ -105,7 +105,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Changes the number of shards, or cuts the power of nodes, or both. The cluster then recovers.
+    /// Changes the number of shards, or cuts the power of nodes, or both. Awaits the recovery.
     fn strike(&mut self) -> Result<(), String> {
         let world = &mut self.world;
         if self.random.chance(30) {
