@@ -92,8 +92,9 @@ impl Raft {
             read_nonce,
             read_number,
             noted_leader: _,
-            // A setting of the host, like the configuration.
+            // Settings of the host, like the configuration.
             promotable: _,
+            grace_micros: _,
             backlog,
             due: _,
         } = self;

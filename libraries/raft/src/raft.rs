@@ -50,6 +50,8 @@ pub struct Raft {
     pub(crate) applied_index: Index,
     /// The last time that the applied index advanced or nothing was left to apply.
     pub(crate) applied_at: Time,
+    /// The further time for which a long message stands for heartbeats.
+    pub(crate) grace_micros: u64,
     /// The time of the next campaign. Unused while this replica leads.
     pub(crate) election_deadline: Time,
     /// This voter's lease promise to a leader.
@@ -112,6 +114,7 @@ impl Raft {
             emitted_index: snapshot.index,
             applied_index: snapshot.index,
             applied_at: now,
+            grace_micros: 0,
             election_deadline,
             promise: Promise::default(),
             own_lease: OwnLease::default(),

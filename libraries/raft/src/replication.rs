@@ -256,7 +256,7 @@ impl Raft {
     /// Such contact counts only for a limited time, because a host can outlive a stopped core.
     pub(crate) fn on_arriving(&mut self, peer: ReplicaId, effects: &mut Vec<Effect>) {
         let now = self.now;
-        let silence = SILENT_TIMEOUTS * self.config.election_timeout;
+        let silence = SILENT_TIMEOUTS * self.config.election_timeout + self.grace_micros;
         match &mut self.role {
             Role::Follower(follower) => {
                 // While heartbeats still arrive, the follower's ordinary replies suffice. After two

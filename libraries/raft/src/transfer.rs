@@ -225,6 +225,12 @@ impl Raft {
         self.config.stall_timeout = micros;
     }
 
+    /// Lets [`Input::Arriving`](crate::Input::Arriving) stand for heartbeats this much longer than
+    /// ten election timeouts, for a host that sends or receives a very long entry.
+    pub fn set_grace_period(&mut self, micros: u64) {
+        self.grace_micros = micros;
+    }
+
     /// The part of the host that has had pending work but made no progress for longer than the
     /// stall timeout: the log or the state machine. A lost state counts as a stalled state machine.
     pub(crate) fn stall(&self) -> Option<Stall> {

@@ -531,6 +531,20 @@ fn part_of_a_long_message_stands_for_heartbeats() {
     assert!(!leader.raft.is_leader());
 }
 
+#[test]
+fn grace_period_lets_a_long_message_stand_for_more_heartbeats() {
+    let (mut leader, _) = settled_leader();
+    leader.raft.set_grace_period(20 * TIMEOUT);
+    for leads in [true, false] {
+        let end = Time(leader.now.0 + 20 * TIMEOUT);
+        while leader.now < end {
+            leader.step(Input::Arriving(id(2)));
+            leader.wake();
+        }
+        assert_eq!(leader.raft.is_leader(), leads);
+    }
+}
+
 /// A report names only an index. The sender of an old request may since have got another entry at
 /// that index, found it damaged too, and been elected.
 #[test]

@@ -41,6 +41,7 @@ impl Node {
             let timeout_micros = facts.options.beyond_election_micros(STALL_MICROS) + grace_micros;
             for replica in shards.replicas.values_mut() {
                 replica.raft.set_stall_timeout(timeout_micros);
+                replica.raft.set_grace_period(grace_micros);
             }
         }
         if grace_micros == 0 {
