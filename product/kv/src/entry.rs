@@ -50,7 +50,7 @@ use crate::command::find;
 pub const WHOLE_SHARD: u16 = 0xFFFF;
 
 /// An emptied list of commands or answers keeps room for this many, which few entries exceed.
-pub const KEPT_COMMANDS: usize = 4 << 10;
+pub const KEPT_COMMANDS: usize = 1 << 10;
 
 const FORMAT: u8 = 1;
 const FORMAT_WITH_GRANT: u8 = 5;

@@ -345,6 +345,8 @@ impl Execution<'_> {
             self.paused = Some(Step::Commit(Decided { held, group, executed }));
             return false;
         }
+        // The commands take as long as in an entry of their own, and the commit's entry is short.
+        self.state.context.computed_bytes += group.len();
         // The switch of a move is such a transaction. Here the sender gives up its keys.
         if is_switch {
             self.commit_move();
