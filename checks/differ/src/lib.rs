@@ -1,6 +1,6 @@
-//! Compares the replies of two servers to generated JSON and search commands.
+//! Compares the replies of two servers to generated commands of Redis's modules.
 //!
-//! A seed gives a [`Case`]: a schema, documents and commands. Both servers run the case from an
+//! A seed gives a [`Case`]: the commands of one area. Both servers run the case from an
 //! empty database, and each pair of replies gets a [`Verdict`]. The first server is *ours*. The
 //! second, *theirs*, is the reference: usually Redis with its modules.
 //!

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, Parser};
 use flotilla_differ::{Area, Case, Pair, Recording, Report, Server};
 
-/// Compares the replies of two servers to generated JSON and search commands. Empties both servers.
+/// Compares the replies of two servers to generated commands of modules. Empties both servers.
 #[derive(Parser)]
 enum Task {
     /// Compare the replies to generated cases
@@ -161,8 +161,8 @@ impl Comparison {
 }
 
 impl Sample {
-    fn areas(&self) -> &[Area] {
-        if self.areas.is_empty() { &Area::OF_REDIS_7 } else { &self.areas }
+    fn areas(&self) -> Vec<Area> {
+        if self.areas.is_empty() { Area::of_redis_7() } else { self.areas.clone() }
     }
 
     /// Calls `run` with each case and its origin. `run` returns the number of commands that count.

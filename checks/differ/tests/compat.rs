@@ -9,9 +9,11 @@ fn generators_send_each_command_of_the_modules_that_the_page_calls_the_same() {
     let page = include_str!("../../../docs/COMPAT.md");
     let lists = page.lines().filter(|line| line.starts_with("Same as in Redis"));
     let names = lists.flat_map(|line| line.split('`'));
-    let names: Vec<_> =
-        names.filter(|it| it.starts_with("JSON.") || it.starts_with("FT.")).collect();
-    let cases = (0..20).flat_map(|seed| [Area::Json.case(seed), Area::Info.case(seed)]);
+    let names: Vec<_> = names
+        .filter(|it| it.starts_with(char::is_uppercase) && it.contains('.') && !it.contains(':'))
+        .collect();
+    let areas = Area::of_redis_7().into_iter().filter(|area| *area != Area::Pieces);
+    let cases = areas.flat_map(|area| (0..20).map(move |seed| area.case(seed)));
     let sent: String = cases.map(|case| case.to_string()).collect();
     assert!(!names.is_empty());
     for name in names {

@@ -43,16 +43,11 @@ pub enum Area {
 }
 
 impl Area {
-    /// The areas that Redis 7.4 has.
-    pub const OF_REDIS_7: [Self; 7] = [
-        Self::Json,
-        Self::Schema,
-        Self::Search,
-        Self::Aggregate,
-        Self::Info,
-        Self::Pieces,
-        Self::Vector,
-    ];
+    /// The areas that Redis 7.4 has with its modules.
+    pub fn of_redis_7() -> Vec<Self> {
+        let all = <Self as clap::ValueEnum>::value_variants().iter().copied();
+        all.filter(|area| *area != Self::Hybrid).collect()
+    }
 
     /// Generates the case of a seed.
     pub fn case(self, seed: u64) -> Case {

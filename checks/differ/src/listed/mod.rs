@@ -146,9 +146,9 @@ pub(crate) fn rules(command: &Command) -> impl Iterator<Item = &'static Rule> {
 /// The last section of `docs/COMPAT.md`, which lists all rules.
 pub fn compat_section() -> String {
     let mut section = String::from(
-        "## Listed differences of JSON and search\n\n\
-         [The differ](testing.md#the-differ) compares generated commands with Redis 7.4, \
-         RediSearch 2.10 and RedisJSON 2.8,\nand allows only these differences. \
+        "## Listed differences of modules\n\n\
+         [The differ](testing.md#the-differ) compares generated commands with the modules of \
+         Redis Stack 7.4,\nand allows only these differences. \
          `UPDATE_COMPAT=1 cargo test -p flotilla-differ` generates this section.\n",
     );
     for Table { title, rules, .. } in TABLES {

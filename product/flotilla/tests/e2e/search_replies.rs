@@ -1,4 +1,4 @@
-//! JSON and search commands give the replies that Redis gave, but for the listed differences.
+//! The commands of modules give the replies that Redis gave, but for the listed differences.
 
 use std::path::Path;
 
@@ -6,8 +6,9 @@ use flotilla_differ::{Recording, Report, Server};
 
 use crate::support::Cluster;
 
-/// Listed differences excuse some commands and end some cases, but must leave this many to compare.
-const COMPARED_MIN: usize = 2500;
+/// The fixtures, each with the number of commands that must be compared. Listed differences excuse
+/// some commands and end some cases.
+const FIXTURES: &[(&str, usize)] = &[("replies-of-redis.gz", 2500)];
 
 #[test]
 fn one_shard_gives_the_replies_of_redis() {
@@ -20,15 +21,16 @@ fn several_shards_give_the_replies_of_redis() {
 }
 
 fn replay(shards: &'static str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/replies-of-redis.gz");
-    let recordings = Recording::read_all(&path).expect("the fixture is whole");
     let nodes = Cluster::of_one(&["--shards", shards]).start();
     let address = format!("127.0.0.1:{}", nodes.port(1));
     let mut server = Server::connect(&address).expect("the node listens");
-    let mut report = Report::new(1);
-    for recording in &recordings {
-        recording.replay(&mut server, &mut report).expect("the node answers");
+    for (name, compared_min) in FIXTURES {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
+        let mut report = Report::new(1);
+        for recording in Recording::read_all(&path).expect("the fixture is whole") {
+            recording.replay(&mut server, &mut report).expect("the node answers");
+        }
+        assert!(report.is_clean(), "{name}: {report}");
+        assert!(report.commands() - report.excused() >= *compared_min, "{name}: {report}");
     }
-    assert!(report.is_clean(), "{report}");
-    assert!(report.commands() - report.excused() >= COMPARED_MIN, "{report}");
 }
