@@ -46,8 +46,8 @@ const MISSING_OF_LATER_SERVERS: &str = "arcount ardel ardelrange arget argetrang
     script|show trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange \
     vrem vsetattr vsim";
 
-/// The categories of Redis 8.8 and its modules that have no command here.
-const CATEGORIES: &str = "@array @bloom @cms @cuckoo @tdigest @timeseries @topk";
+/// The categories of Redis 8.8 that have no command here.
+const CATEGORIES: &str = "@array";
 
 /// The commands of the modules in Redis's image begin with one of these words and a dot.
 const MODULES: &str = "bf cf cms ft tdigest topk ts";

@@ -44,6 +44,7 @@ mod effects;
 mod events;
 mod failure;
 mod meter;
+mod modules;
 mod ownership;
 mod work;
 

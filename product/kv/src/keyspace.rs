@@ -61,6 +61,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use flotilla_module::ModuleValue;
 use flotilla_shard::{SLOTS, Slot};
 
 pub use self::changed_keys::{ChangeKind, ChangedKey, ChangedKeys, Writer};
@@ -99,7 +100,7 @@ use crate::hashing::{KeyHasher, hash_words};
 use crate::scope::SlotSet;
 use crate::values::hash::first_expiry_ms;
 use crate::values::string::FLAT_BYTES_MAX;
-use crate::values::{Collection, Form, Large, Owned, Value, packed};
+use crate::values::{Collection, Form, Large, Owned, Value, module_of, packed};
 
 /// No key has expired at this time, so a lookup also finds the keys that wait for a purge.
 pub(crate) const BEFORE_ANY_EXPIRY_MS: u64 = 0;
@@ -499,6 +500,23 @@ impl Keyspace {
                 self.set_built(at, key, tree.into(), expires_at_ms, usize::MAX);
             }
         }
+        Ok(())
+    }
+
+    /// Edits a module's value in place, unless the key is absent or expired at `now_ms`.
+    pub(crate) fn edit_module(
+        &mut self,
+        at: TableId,
+        key: &[u8],
+        now_ms: u64,
+        edit: &mut dyn FnMut(&mut dyn ModuleValue),
+    ) -> Result<(), WrongKind> {
+        let hash = self.hasher.hash(key);
+        let found = self.slots.get(at).and_then(|table| table.locate(hash, key));
+        let found = found.filter(|(_, item)| !expiry::is_absent(&self.hasher, item, now_ms));
+        let Some((bucket, item)) = found else { return Ok(()) };
+        module_of(item.content()).ok_or(WrongKind)?;
+        self.change(at, |change| change.edit_module(hash, key, bucket, edit));
         Ok(())
     }
 

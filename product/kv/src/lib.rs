@@ -99,7 +99,7 @@ mod witness;
 
 pub use args::{Args, ArgsBuf, Malformed};
 pub use command::{Readiness, TABLE_VERSION, awaited_keys};
-pub use commands::generic::dump::is_json_dump;
+pub use commands::generic::dump::is_module_dump;
 pub use entry::{
     Chunk, ChunkCommand, ChunkHead, ChunkWriter, EntryView, EntryWriter, Origin, WHOLE_SHARD,
 };
@@ -117,5 +117,6 @@ pub use state::ShardState;
 pub use transactions::WatchCheck;
 pub use transactions::{OpenTransaction, TransactionId, TransactionRole};
 pub use values::encode::{Encoder, STRING_BYTES_PER_COMMAND};
+pub use values::module::MODULE_TYPES;
 pub use values::serialize::{Loss, Server};
 pub use values::{VALUE_KINDS, stream::StreamStateEffect};

@@ -141,7 +141,7 @@ fn write_state(
                 return;
             }
             body.clear();
-            serializer.write(entry.value, &mut body).expect("there is no limit");
+            serializer.write(key, entry.value, &mut body).expect("there is no limit");
             outcome = file.key(database.into(), key, entry.expires_at_ms.map(wall_ms), &body);
         });
     }

@@ -16,9 +16,11 @@
 
 use std::io::{self, Read, Write};
 
+use flotilla_module::ModuleType;
+
 use crate::input::Input;
 use crate::newer::{self, Templates};
-use crate::value::{Parser, kind_of};
+use crate::value::Parser;
 use crate::{
     CHECKSUM, Dialect, Error, Kind, ModuleContents, Omission, Piece, Problem, append_footer,
     opcode, write,
@@ -102,6 +104,13 @@ impl<'a> Reader<'a> {
     /// A document that is invalid, too large or of an unknown version stays an [`Omission`].
     pub fn with_json(mut self) -> Self {
         self.parser.json_bytes_max = Some(flotilla_json::BYTES_MAX);
+        self
+    }
+
+    /// Makes a value of one of these types one [`Piece::Module`]. A value that its type refuses
+    /// stays an [`Omission`].
+    pub fn with_modules(mut self, types: &'static [&'static ModuleType]) -> Self {
+        self.parser.module_types = types;
         self
     }
 
@@ -216,7 +225,7 @@ impl<'a> Reader<'a> {
         self.key.clone_from(&name);
         self.unread = Some(code);
         let dialect = self.parser.dialect;
-        let kind = newer::kind_of(code, dialect).map_or_else(|| kind_of(code, dialect), Ok)?;
+        let kind = newer::kind_of(code, dialect).map_or_else(|| self.parser.next_kind(code), Ok)?;
         // A negative time has passed, as 0 has.
         let expires_at_ms = expires_at_ms.map(|at_ms| at_ms.max(0) as u64);
         Ok(Key { database: self.database, name, kind, expires_at_ms })

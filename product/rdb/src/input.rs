@@ -122,6 +122,18 @@ impl<'a> Input<'a> {
         Ok(array)
     }
 
+    /// The next bytes, which stay unread; `None` if the input ends before.
+    pub(crate) fn peek<const LEN: usize>(&mut self) -> Result<Option<&[u8; LEN]>, Problem> {
+        if self.buffer.len() - self.at < LEN {
+            self.settle();
+            if let Some(file) = &mut self.file {
+                let missing = LEN - self.buffer.len();
+                file.source.by_ref().take(missing as u64).read_to_end(self.buffer.to_mut())?;
+            }
+        }
+        Ok(self.buffer[self.at..].first_chunk())
+    }
+
     /// Reads a time in Unix milliseconds.
     pub(crate) fn time(&mut self) -> Result<u64, Problem> {
         self.array().map(u64::from_le_bytes)

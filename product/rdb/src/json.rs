@@ -8,35 +8,31 @@
 //! | a string | in versions 2 and 3, the text; in version 4, of Redis 8.8, CBOR |
 //! | … | further items in version 2; then the tag 0 |
 //!
-//! `value.rs` calls the reader for the value of any module. A document becomes compact text, since
-//! the rest of the product relies on that form. A value that is no usable document is skipped and
-//! reported as an omission, so the following keys can still be read.
+//! `module_value.rs` calls the reader for each value that no other type reads. A document becomes
+//! compact text, since the rest of the product relies on that form.
 
 use flotilla_json::Document;
 
-use crate::value::{Parser, Sink, module_name};
+use crate::module_data::STRING_TAG;
+use crate::module_value::{MODULE_TYPE, module_end, module_name};
+use crate::value::{Parser, Sink};
 use crate::{Omission, Piece, Problem, write};
 
 /// The name of the documents' type, in files and in the reply of `TYPE`.
 pub const JSON_TYPE: &str = "ReJSON-RL";
 
-/// The type of all modules' values.
-pub const MODULE_TYPE: u8 = 7;
 /// [`JSON_TYPE`] as the id of version 0.
 const ID: u64 = 0x45e2_5238_df91_2c00;
 /// The versions of the module's encoding.
 const OLD_TEXT_VERSION: u64 = 2;
 const TEXT_VERSION: u64 = 3;
 const CBOR_VERSION: u64 = 4;
-/// The tags that precede a module's items.
-const STRING_TAG: u64 = 5;
-const END_TAG: u64 = 0;
 
 /// Appends the type and the value of a JSON document, which RedisJSON 2.0 and later reads.
 pub fn json(text: &[u8], out: &mut Vec<u8>) {
     json_head(text.len(), out);
     out.extend_from_slice(text);
-    json_end(out);
+    module_end(out);
 }
 
 /// Appends the bytes of [`json`] that precede a text of this length.
@@ -47,16 +43,14 @@ pub fn json_head(len: usize, out: &mut Vec<u8>) {
     write::length(len as u64, out);
 }
 
-/// Appends the bytes of [`json`] that follow the text.
-pub fn json_end(out: &mut Vec<u8>) {
-    write::length(END_TAG, out);
-}
-
 impl Parser<'_> {
-    /// Reads a module's value. A valid document within the limits gives one piece, and `None`. Any
-    /// other value gives no piece, and the omission.
-    pub(crate) fn module_value(&mut self, sink: Sink<'_>) -> Result<Option<Omission>, Problem> {
-        let id = self.input.length()?;
+    /// Reads the items of a module's value with this id. A valid document within the limits gives
+    /// one piece, and `None`. Any other value gives no piece, and the omission.
+    pub(crate) fn json_value(
+        &mut self,
+        id: u64,
+        sink: Sink<'_>,
+    ) -> Result<Option<Omission>, Problem> {
         // The id of another module gives a number far above all versions.
         let version = id.wrapping_sub(ID);
         let (OLD_TEXT_VERSION | TEXT_VERSION | CBOR_VERSION, Some(bytes_max)) =

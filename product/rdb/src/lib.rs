@@ -23,7 +23,7 @@
 //! | type | value | first written by |
 //! |---|---|---|
 //! | 0 to 5 | string, list, set, sorted set with text scores, hash, sorted set | Redis 4 or earlier |
-//! | 7 | a module's value, which the reader skips, except [JSON](Reader::with_json) | Redis 4 |
+//! | 7 | a module's value, which the reader skips, except [JSON](Reader::with_json) and [known types](Reader::with_modules) | Redis 4 |
 //! | 9 to 14 | zipmap, ziplists, intset, quicklist of ziplists | Redis 4 or earlier |
 //! | 15, 19, 21, 26, 27 | stream | Redis 5.0, 7.0, 7.2, 8.6, 8.8 |
 //! | 16 to 18, 20 | hash, sorted set, quicklist and set in listpacks | Redis 7.0, 7.2 |
@@ -41,6 +41,7 @@ mod file;
 mod input;
 mod json;
 mod module_data;
+mod module_value;
 mod newer;
 mod payload;
 mod piece;

@@ -7,21 +7,22 @@
 //! | … | items, each a tag and a number or a string; then the tag 0 |
 //!
 //! `file.rs` reads such a record so that a caller can tell whether an import would lose data. A
-//! module's value in a key has the same items, so `json.rs` and `value.rs` skip it with this code.
+//! module's value in a key has the same items, so `module_value.rs` reads them with this code.
 
 use crate::Problem;
-use crate::value::{Parser, module_name};
+use crate::module_value::module_name;
+use crate::value::Parser;
 
 /// The most memory for the texts of one record, bytes.
 const TEXTS_BYTES_MAX: usize = 64 << 20;
 
 /// The tags that precede a module's items.
-const END_TAG: u64 = 0;
+pub(crate) const END_TAG: u64 = 0;
 const SIGNED_TAG: u64 = 1;
-const UNSIGNED_TAG: u64 = 2;
-const FLOAT_TAG: u64 = 3;
-const DOUBLE_TAG: u64 = 4;
-const STRING_TAG: u64 = 5;
+pub(crate) const UNSIGNED_TAG: u64 = 2;
+pub(crate) const FLOAT_TAG: u64 = 3;
+pub(crate) const DOUBLE_TAG: u64 = 4;
+pub(crate) const STRING_TAG: u64 = 5;
 
 /// The contents of a [`Record::ModuleData`](crate::Record::ModuleData).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,7 +39,8 @@ pub struct ModuleContents {
 /// An item that a module has stored.
 pub(crate) enum ModuleItem<'a> {
     Integer(u64),
-    Float,
+    Float(f32),
+    Double(f64),
     Text(&'a [u8]),
 }
 
@@ -71,15 +73,21 @@ impl Parser<'_> {
         &mut self,
         visit: &mut dyn FnMut(ModuleItem<'_>),
     ) -> Result<(), Problem> {
-        loop {
-            visit(match self.input.length()? {
-                END_TAG => return Ok(()),
-                SIGNED_TAG | UNSIGNED_TAG => ModuleItem::Integer(self.input.length()?),
-                FLOAT_TAG => self.input.array::<4>().map(|_| ModuleItem::Float)?,
-                DOUBLE_TAG => self.input.array::<8>().map(|_| ModuleItem::Float)?,
-                STRING_TAG => ModuleItem::Text(self.text()?),
-                _ => return Err(Problem::Damaged("module data")),
-            });
+        while let Some(item) = self.module_item()? {
+            visit(item);
         }
+        Ok(())
+    }
+
+    /// Reads a module's next item; `None` at the end tag.
+    pub(crate) fn module_item(&mut self) -> Result<Option<ModuleItem<'_>>, Problem> {
+        Ok(Some(match self.input.length()? {
+            END_TAG => return Ok(None),
+            SIGNED_TAG | UNSIGNED_TAG => ModuleItem::Integer(self.input.length()?),
+            FLOAT_TAG => ModuleItem::Float(f32::from_le_bytes(self.input.array()?)),
+            DOUBLE_TAG => ModuleItem::Double(f64::from_le_bytes(self.input.array()?)),
+            STRING_TAG => ModuleItem::Text(self.text()?),
+            _ => return Err(Problem::Damaged("module data")),
+        }))
     }
 }

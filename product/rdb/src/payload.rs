@@ -8,11 +8,13 @@
 //!
 //! Any client can send a payload with a right checksum, so the body is untrusted. Every replica
 //! parses it as it applies a `RESTORE`, and all must come to the same result. The caller therefore
-//! selects the grammar by the entry's feature level, with [`Payload::frozen`] and
-//! [`Payload::with_json`].
+//! selects the grammar by the entry's feature level, with [`Payload::frozen`],
+//! [`Payload::with_json`] and [`Payload::with_modules`].
+
+use flotilla_module::ModuleType;
 
 use crate::input::Input;
-use crate::value::{Parser, kind_of};
+use crate::value::Parser;
 use crate::{CHECKSUM, Dialect, Kind, Omission, Piece, Problem, opcode};
 
 /// A payload whose checksum is right.
@@ -25,6 +27,7 @@ pub struct Payload<'a> {
     dialect: Dialect,
     /// The limit on a JSON document; `None` if documents are skipped.
     json_bytes_max: Option<usize>,
+    module_types: &'static [&'static ModuleType],
 }
 
 impl<'a> Payload<'a> {
@@ -39,6 +42,7 @@ impl<'a> Payload<'a> {
             version,
             dialect: Dialect::of(version),
             json_bytes_max: None,
+            module_types: &[],
         })
     }
 
@@ -60,6 +64,11 @@ impl<'a> Payload<'a> {
         Self { json_bytes_max: Some(bytes_max), ..self }
     }
 
+    /// Reads a value of these types as [`Reader::with_modules`](crate::Reader::with_modules) does.
+    pub fn with_modules(self, module_types: &'static [&'static ModuleType]) -> Self {
+        Self { module_types, ..self }
+    }
+
     /// Passes the value's pieces to `sink`, and returns its kind and the part that was skipped, if
     /// any. Bytes after the value are ignored. After an error, `sink` may have got some pieces. The
     /// error is [`Problem::TooLong`] if the value's strings exceed `budget` bytes.
@@ -70,6 +79,7 @@ impl<'a> Payload<'a> {
     ) -> Result<(Kind, Option<Omission>), Problem> {
         let mut parser = Parser::new(Input::of_payload(self.body, budget), self.dialect);
         parser.json_bytes_max = self.json_bytes_max;
+        parser.module_types = self.module_types;
         let mut read = || {
             let mut code = parser.input.byte()?;
             let mut metadata = None;
@@ -78,7 +88,7 @@ impl<'a> Payload<'a> {
                 code = parser.input.byte()?;
                 metadata = Some(Omission::Metadata);
             }
-            Ok((kind_of(code, self.dialect)?, parser.value(code, sink)?.or(metadata)))
+            Ok((parser.next_kind(code)?, parser.value(code, sink)?.or(metadata)))
         };
         read().map_err(|other| if parser.input.is_exhausted() { Problem::TooLong } else { other })
     }
@@ -109,9 +119,15 @@ mod tests {
     use super::*;
 
     fn is_read(body: &[u8]) -> bool {
-        Payload { body, version: 12, dialect: Dialect::Redis, json_bytes_max: None }
-            .value(1 << 20, &mut |_| ())
-            .is_ok()
+        Payload {
+            body,
+            version: 12,
+            dialect: Dialect::Redis,
+            json_bytes_max: None,
+            module_types: &[],
+        }
+        .value(1 << 20, &mut |_| ())
+        .is_ok()
     }
 
     /// Values that Redis servers of several versions have dumped.
@@ -151,6 +167,7 @@ mod tests {
             version: 9,
             dialect: Dialect::Frozen,
             json_bytes_max: None,
+            module_types: &[],
         };
         assert!(payload.value(4, &mut |_| ()).is_ok());
         assert!(matches!(payload.value(3, &mut |_| ()), Err(Problem::TooLong)));

@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use flotilla_module::ModuleValue;
+
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
@@ -21,6 +23,8 @@ pub enum Kind {
     Hash,
     /// The entries, the head, each group with its consumers and pending entries, and the producers.
     Stream,
+    /// One [`Piece::Module`], of the [requested type](crate::Reader::with_modules) with this name.
+    Module(&'static str),
     /// A type without pieces: see [`Omission`]. On request, a [JSON
     /// document](crate::Reader::with_json) has one.
     Other,
@@ -36,6 +40,7 @@ impl Kind {
             Self::SortedSet => "zset",
             Self::Hash => "hash",
             Self::Stream => "stream",
+            Self::Module(name) => name,
             Self::Other => "other",
         }
     }
@@ -50,6 +55,8 @@ pub enum Piece<'a> {
     Scored(&'a [u8], f64),
     /// The name and value of a hash field, and the field's expiry.
     Field([&'a [u8]; 2], Option<u64>),
+    /// The whole value of a module's type.
+    Module(&'a dyn ModuleValue),
     /// A stream entry, with alternating names and values.
     Entry(StreamId, &'a [&'a [u8]]),
     /// The metadata of a stream.
@@ -105,6 +112,7 @@ impl Piece<'_> {
             | Self::Consumer { name: text, .. } => text.len(),
             Self::Field(texts, _) | Self::Record(texts, _) => sum(&texts),
             Self::Entry(_, texts) => sum(texts),
+            Self::Module(value) => value.pieces().memory_bytes(),
             Self::Head(_)
             | Self::Pending(_)
             | Self::Released(_)

@@ -16,12 +16,15 @@
 
 use std::str::FromStr;
 
+use flotilla_module::ModuleType;
+
 use crate::compact::{Elements, Encoding};
 use crate::input::Input;
+use crate::module_value::MODULE_TYPE;
 use crate::{Dialect, Kind, Omission, Piece, Problem, stream};
 
 /// The kind of a value of this type, if the dialect has the type.
-pub(crate) fn kind_of(code: u8, dialect: Dialect) -> Result<Kind, Problem> {
+fn kind_of(code: u8, dialect: Dialect) -> Result<Kind, Problem> {
     use Dialect::{Frozen, Redis, Valkey};
     Ok(match (code, dialect) {
         (0, _) => Kind::String,
@@ -46,13 +49,21 @@ pub(crate) struct Parser<'a> {
     pub(crate) dialect: Dialect,
     /// The limit on a JSON document; `None` if no document has a piece.
     pub(crate) json_bytes_max: Option<usize>,
+    /// The types of modules whose values have a piece.
+    pub(crate) module_types: &'static [&'static ModuleType],
     /// The strings that were read last.
     pub(crate) texts: [Vec<u8>; 2],
 }
 
 impl<'a> Parser<'a> {
     pub(crate) fn new(input: Input<'a>, dialect: Dialect) -> Self {
-        Self { input, dialect, json_bytes_max: None, texts: Default::default() }
+        Self { input, dialect, json_bytes_max: None, module_types: &[], texts: Default::default() }
+    }
+
+    /// The kind of the next value, which has this type.
+    pub(crate) fn next_kind(&mut self, code: u8) -> Result<Kind, Problem> {
+        let kind = kind_of(code, self.dialect)?;
+        if code == MODULE_TYPE { self.next_module_kind() } else { Ok(kind) }
     }
 
     /// Reads a value of a type that [`kind_of`] accepts. Returns the part that was skipped, if any.
@@ -266,12 +277,6 @@ impl<'a> Parser<'a> {
         }
         Ok(Omission::Array)
     }
-}
-
-/// The name of a module's type. The type's id has nine letters of 6 bits, and a version of 10 bits.
-pub(crate) fn module_name(id: u64) -> String {
-    const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect()
 }
 
 pub(crate) fn number<T: FromStr>(text: &[u8]) -> Result<T, Problem> {

@@ -9,7 +9,8 @@
 //! A script can call `DUMP` on every replica, so the bytes must not change within a feature level.
 
 use crate::compact::is_ambiguous;
-pub use crate::json::{MODULE_TYPE, json, json_end, json_head};
+pub use crate::json::{json, json_head};
+pub use crate::module_value::{MODULE_TYPE, module, module_end, module_head, module_part};
 use crate::stream::HAS_SAME_NAMES;
 use crate::{Element, StreamId, opcode};
 

@@ -62,7 +62,7 @@ pub(crate) fn contents(keys: &Replay) -> Contents {
 
 /// The values of the append-only keys in an RDB file, as a basic client would read them.
 pub(crate) fn append_only_values(file: &[u8]) -> BTreeMap<String, Vec<u8>> {
-    let mut reader = Reader::open(Box::new(file)).expect(VALID).with_json();
+    let mut reader = reader_of(file);
     let mut values = BTreeMap::new();
     while let Some(record) = reader.next_record().expect(VALID) {
         let Record::Key(key) = record else { continue };
@@ -86,7 +86,7 @@ pub(crate) fn contents_of_file(
     file: &[u8],
     mut is_compared: impl FnMut(&Part<'_>) -> bool,
 ) -> Contents {
-    let mut reader = Reader::open(Box::new(file)).expect(VALID).with_json();
+    let mut reader = reader_of(file);
     let mut all = Contents::new();
     while let Some(record) = reader.next_record().expect(VALID) {
         let Record::Key(key) = record else {
@@ -111,10 +111,15 @@ pub(crate) fn contents_of_file(
     all
 }
 
+fn reader_of(file: &[u8]) -> Reader<'_> {
+    Reader::open(Box::new(file)).expect(VALID).with_json().with_modules(flotilla_kv::MODULE_TYPES)
+}
+
 fn text(part: Part<'_>) -> String {
     match part {
         Part::Text(text) => text.escape_ascii().to_string(),
         Part::Field(texts, at_ms) => format!("{texts:?}, expires: {}", at_ms.is_some()),
+        Part::Module(value) => format!("digest {:016x}", value.contents_digest()),
         Part::Consumer { name, .. } => format!("consumer {}", name.escape_ascii()),
         Part::Pending(it) => format!("consumer's entry {}, delivered {} times", it.id, it.count),
         Part::Head(it) => format!("last id {}, {} added", it.last_id, it.entries_added),

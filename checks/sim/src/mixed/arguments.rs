@@ -13,6 +13,7 @@ use flotilla_kv::command::{Family, Flag, Spec, resolve};
 use flotilla_kv::limits::SMALL_VALUE_BYTES_MAX;
 
 use super::model::Model;
+use super::modules::{MODULE_FAMILIES, module_family};
 use super::vocabulary::{Entry, is_among, is_excluded_option};
 use super::{ALL_KEYS, KEYS, KeySet, Keys, PREFIX, Step, is_of_keyspace};
 use crate::features::{Feature, Features, VALUE_BYTES_MAX};
@@ -37,7 +38,7 @@ const JSON_PATHS: [&str; 10] =
 const LONG_VALUE_BYTES: usize = 260;
 
 /// Serialized values for `RESTORE`, each with its group in the command table.
-static PAYLOADS: LazyLock<[(&str, Vec<u8>); 7]> = LazyLock::new(|| {
+static PAYLOADS: LazyLock<Vec<(&str, Vec<u8>)>> = LazyLock::new(|| {
     let lines = [
         "SET k 7",
         "HSET k 1 2",
@@ -47,10 +48,12 @@ static PAYLOADS: LazyLock<[(&str, Vec<u8>); 7]> = LazyLock::new(|| {
         "XADD k 1 f v",
         "JSON.SET k $ [1]",
     ];
-    lines.map(|line| {
+    let of_modules = MODULE_FAMILIES.iter().map(|it| it.small_value[0].replace('@', "k"));
+    let payload = |line: String| {
         let step = Step::new(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         (step.spec.family.name(), Model::last_reply(&[&step.words(), &[b"DUMP", b"k"]]))
-    })
+    };
+    lines.into_iter().map(String::from).chain(of_modules).map(payload).collect()
 });
 
 /// Draws the arguments of commands.
@@ -192,9 +195,11 @@ impl Arguments {
 
     fn argument(&mut self, draft: &mut Draft<'_>, at: usize) -> Vec<u8> {
         let (word, before) = (draft.words[at], draft.words[at.saturating_sub(1)]);
+        let module = module_family(draft.spec.family.name());
         let text = match word {
             _ if is_keyword(word) => word.to_owned(),
             _ if draft.spec.family == Family::Json => self.of_json(draft, word),
+            _ if let Some(choices) = module.and_then(|it| it.choices(word)) => self.pick(choices),
             "serialized-value" => {
                 let fitting = PAYLOADS.iter().find(|(group, _)| *group == draft.group);
                 return fitting.unwrap_or(&PAYLOADS[0]).1.clone();

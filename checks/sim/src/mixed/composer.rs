@@ -10,6 +10,7 @@ use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
 use super::focus::{Foci, Focus};
 use super::model::Model;
+use super::modules::module_family;
 use super::vocabulary::{DRAWN, Entry, TYPES, entry_named, is_among, is_enabled};
 use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace, races, searches};
 use crate::check::metadata::{MetadataRecord, Permissions};
@@ -178,6 +179,7 @@ impl Composer {
         let weight = |group| match group {
             "bitmap" | "hyperloglog" | "geo" => 1,
             "json" => 2,
+            _ if module_family(group).is_some() => 1,
             _ => 4,
         };
         let enabled = enabled.flat_map(|it| std::iter::repeat_n(it, weight(it.0)));

@@ -24,6 +24,7 @@ pub(crate) mod call;
 pub(crate) mod composer;
 mod focus;
 pub(crate) mod model;
+pub(crate) mod modules;
 mod races;
 pub(crate) mod replies;
 pub(crate) mod searches;

@@ -226,6 +226,9 @@ impl Model {
             b"stream" => without_times(&ask(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"])),
             b"ReJSON-RL" => ask(&[b"JSON.GET", key]),
             b"string" | b"none" => ask(&[b"GET", key]),
+            name if flotilla_kv::MODULE_TYPES.iter().any(|it| it.name.as_bytes() == name) => {
+                ask(&[b"FLOTILLA", b"DIGEST", key])
+            }
             _ => panic!("the model can't read a value of the type {kind:?}"),
         };
         Value::Array(vec![kind, value])

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use flotilla_kv::command::{self, Flag, Spec};
 
+use super::modules::MODULE_FAMILIES;
 use super::syntax::Syntax;
 use crate::features::{Feature, Features};
 
@@ -58,9 +59,18 @@ const EXCLUDED_OPTIONS: [(&str, &str, &str); 2] = [
     ("debug|protocol", "ATTRIB", "it sends two replies"),
 ];
 
-/// The groups of the command table that have a type of value, each with the feature that enables
-/// it and the commands that create such values.
-pub(super) const TYPES: [(&str, Option<Feature>, &str); 10] = [
+/// A group of the command table that has a type of value, with the feature that enables it and the
+/// commands that create such values.
+type Type = (&'static str, Option<Feature>, &'static str);
+
+/// All such groups.
+pub(super) static TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
+    let modules = MODULE_FAMILIES.iter();
+    let modules = modules.map(|it| (it.family.name(), Some(Feature::Collections), it.creators));
+    CORE_TYPES.into_iter().chain(modules).collect()
+});
+
+const CORE_TYPES: [Type; 10] = [
     ("string", None, "set"),
     ("bitmap", None, "setbit"),
     ("hyperloglog", Some(Feature::Collections), "pfadd"),

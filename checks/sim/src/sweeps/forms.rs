@@ -9,6 +9,7 @@ use flotilla_kv::scripts::key_in_other_database;
 
 use crate::features::Features;
 use crate::mixed::arguments::Arguments;
+use crate::mixed::modules::module_family;
 use crate::mixed::syntax::Syntax;
 use crate::random::Random;
 use crate::trace::digest_of;
@@ -139,6 +140,10 @@ impl Form {
                 _ if is_target => &[&new_key],
                 _ if is_key && self.meanings.contains(&"offset") => &[large, &new_key],
                 _ if is_key => &[large],
+                _ if let Some(module) = module_family(self.spec.family.name()) => {
+                    let Some(choices) = module.large_choices(meaning) else { continue };
+                    choices
+                }
                 "count" => &["100", "3000", "9000000", "9000000", "-9000000"],
                 "offset" if self.spec.is_write() && !self.meanings.contains(&"LIMIT") => {
                     &["7000000", "100000000", "4000000000"]
@@ -206,6 +211,7 @@ impl Form {
             "stream" => {
                 &["XADD @ 0-1 f v", "XGROUP CREATE @ g 0", "XREADGROUP GROUP g c STREAMS @ >"]
             }
+            name if let Some(module) = module_family(name) => module.small_value,
             _ => &["RPUSH @ 2 1 3"],
         };
         let fill = |word: &str| if word == "@" { key.to_vec() } else { word.into() };

@@ -6,8 +6,8 @@
 //! reply of `COMMAND`, so the positions here must agree with `keys.rs`.
 
 use super::{
-    Category, CommandVerb, Family, Flag, FurtherKeys, KeyFlag, Local, Rejected, Route, Spec, all,
-    entry_of, find, resolve,
+    Category, CommandVerb, Flag, FurtherKeys, KeyFlag, Local, Rejected, Route, Spec, all, entry_of,
+    find, resolve,
 };
 use crate::args::{Args, ArgsBuf};
 use crate::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
@@ -331,8 +331,8 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// A filter of `COMMAND LIST FILTERBY`.
 enum Filter {
-    /// Commands of a module, if that module is built in.
-    Module(Option<Family>),
+    /// Commands of the module with this name.
+    Module(Vec<u8>),
     /// Commands of an ACL category; `None` if the category is unknown.
     Category(Option<Category>),
     /// Commands whose name matches; `None` if no name can.
@@ -343,11 +343,7 @@ impl Filter {
     /// Parses a filter; `None` for an unknown kind.
     fn of(kind: &[u8], wanted: &[u8]) -> Option<Self> {
         match kind.to_ascii_lowercase().as_slice() {
-            b"module" => Some(Self::Module(match wanted {
-                b"ReJSON" => Some(Family::Json),
-                b"search" => Some(Family::Search),
-                _ => None,
-            })),
+            b"module" => Some(Self::Module(wanted.to_vec())),
             b"aclcat" => Some(Self::Category(Category::find(wanted))),
             b"pattern" => {
                 Some(Self::Pattern(Glob::new(&wanted.to_ascii_lowercase(), NAME_BYTES_MAX)))
@@ -358,7 +354,7 @@ impl Filter {
 
     fn admits(&self, spec: &Spec) -> bool {
         match self {
-            Self::Module(family) => *family == Some(spec.family),
+            Self::Module(name) => spec.family.module().is_some_and(|it| it.as_bytes() == name),
             Self::Category(wanted) => wanted.is_some_and(|it| spec.categories.contains(&it)),
             Self::Pattern(glob) => {
                 glob.as_ref().is_some_and(|glob| glob.matches(spec.name.as_bytes()))

@@ -135,11 +135,17 @@ pub enum Category {
     Scripting,
     Json,
     Search,
+    Bloom,
+    Cuckoo,
+    CountMin,
+    TopK,
+    TDigest,
+    TimeSeries,
 }
 
 impl Category {
     /// All categories, in the order of `ACL CAT`.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 29] = [
         Self::Keyspace,
         Self::Read,
         Self::Write,
@@ -163,6 +169,12 @@ impl Category {
         Self::Scripting,
         Self::Json,
         Self::Search,
+        Self::Bloom,
+        Self::Cuckoo,
+        Self::CountMin,
+        Self::TopK,
+        Self::TDigest,
+        Self::TimeSeries,
     ];
 
     /// Looks up a category by its [name](Self::name), ignoring case.
@@ -201,6 +213,12 @@ impl Category {
             Self::Scripting => "@scripting",
             Self::Json => "@json",
             Self::Search => "@search",
+            Self::Bloom => "@bloom",
+            Self::Cuckoo => "@cuckoo",
+            Self::CountMin => "@cms",
+            Self::TopK => "@topk",
+            Self::TDigest => "@tdigest",
+            Self::TimeSeries => "@timeseries",
         }
     }
 }
@@ -227,6 +245,13 @@ pub enum Family {
     Server,
     Cluster,
     Search,
+    Bloom,
+    Cuckoo,
+    CountMin,
+    TopK,
+    TDigest,
+    TimeSeries,
+    Suggestion,
 }
 
 impl Family {
@@ -251,6 +276,24 @@ impl Family {
             Self::Server => "server",
             Self::Cluster => "cluster",
             Self::Search => "search",
+            Self::Bloom => "bf",
+            Self::Cuckoo => "cf",
+            Self::CountMin => "cms",
+            Self::TopK => "topk",
+            Self::TDigest => "tdigest",
+            Self::TimeSeries => "timeseries",
+            Self::Suggestion => "suggestion",
+        }
+    }
+
+    /// The name of the module in which Redis has the family, if any.
+    pub fn module(self) -> Option<&'static str> {
+        match self {
+            Self::Json => Some("ReJSON"),
+            Self::Search | Self::Suggestion => Some("search"),
+            Self::Bloom | Self::Cuckoo | Self::CountMin | Self::TopK | Self::TDigest => Some("bf"),
+            Self::TimeSeries => Some("timeseries"),
+            _ => None,
         }
     }
 }

@@ -71,7 +71,7 @@ use crate::command::{
 };
 
 /// The rows of each family, in the order of the documentation.
-pub(crate) static FAMILIES: [&[Spec]; 21] = [
+pub(crate) static FAMILIES: &[&[Spec]] = &[
     string::table::COMMANDS,
     bitmap::table::COMMANDS,
     hyperloglog::table::COMMANDS,

@@ -11,6 +11,7 @@
 //! the keys to evict; uses are no replicated state.
 
 use flotilla_json::Stored;
+use flotilla_module::ModuleValue;
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
@@ -152,6 +153,11 @@ pub(crate) trait Lookup {
     /// A JSON document.
     fn json(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Failure> {
         self.collection(key, values::json::json_of)
+    }
+
+    /// A value of a module's type.
+    fn module<T: ModuleValue>(&self, key: &[u8]) -> Result<Option<&T>, Failure> {
+        self.collection(key, |value| values::module_of(value)?.downcast())
     }
 
     /// The key's value, converted to a collection by `of`.

@@ -453,7 +453,8 @@ impl KeyEffects<'_> {
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(keyspace.ahead_ms);
         let mut serializer =
             Serializer::unlimited(Server::Redis7, keyspace.hasher(), self.now_ms, &wall_ms);
-        let version = serializer.write(stream, &mut payload).expect("there is no limit");
+        let version =
+            serializer.write(self.key.name, stream, &mut payload).expect("there is no limit");
         append_footer(&mut payload, version);
         // A time to live of 0 means none. The caller adds the key's expiry.
         self.push(b"RESTORE", &[b"0", &payload]);

@@ -111,7 +111,8 @@ impl<'a> LentValue<'a> {
         entry: Option<Entry<'_>>,
         dump: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        let payload = entry.map_or(Ok(Vec::new()), |entry| dump::payload_of(call, entry.value))?;
+        let payload =
+            entry.map_or(Ok(Vec::new()), |entry| dump::payload_of(call, key, entry.value))?;
         let expires_at_ms = entry.and_then(|it| it.expires_at_ms).map_or(0, |at| call.wall_ms(at));
         LentValue { database: call.args.database(), key, expires_at_ms, payload: &payload }
             .write_to(dump);
@@ -137,9 +138,9 @@ impl<'a> LentValue<'a> {
             b"REPLACE",
             b"ABSTTL",
         ]);
-        // The call may commit before the shard's leader knows the feature level of JSON. Only a
-        // quiet `RESTORE` takes a JSON document whatever the level of its entry.
-        if dump::is_json_dump(self.payload) {
+        // The call may commit before the shard's leader knows the feature level of the type. Only a
+        // quiet `RESTORE` takes a module's value whatever the level of its entry.
+        if dump::is_module_dump(self.payload) {
             restore.set_quiet();
         }
         restore

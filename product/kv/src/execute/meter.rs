@@ -26,7 +26,7 @@ pub(crate) use self::needs::MemoryNeeds;
 pub use self::needs::MemoryWait;
 use super::{Failure, compound, is_paused, memory};
 use crate::args::Args;
-use crate::command::{Events, Family, Flag, FurtherKeys, Role, Run, Spec, entry_of};
+use crate::command::{Events, Flag, FurtherKeys, Role, Run, Spec, entry_of};
 use crate::entry::Grant;
 use crate::rare::Limit;
 use crate::scope::Scope;
@@ -376,7 +376,7 @@ fn needs_memory_as(spec: &Spec, args: Args<'_>) -> bool {
     // A keyword such as `STORE` may name the destination.
     let has_destination = matches!(spec.events, Events::Destination(..))
         || matches!(spec.further_keys, FurtherKeys::After(..));
-    let has_result = has_destination || spec.family == Family::Json;
+    let has_result = has_destination || spec.family.module().is_some();
     let builds = spec.padding.is_some() || (has_result && spec.has(Flag::DenyOom));
     let by_default = || matches!(spec.run, Run::Read(_)) || spec.pops();
     let has_long_reply = || spec.has_long_reply.map_or_else(by_default, |is_long| is_long(args));

@@ -22,6 +22,8 @@
 
 use std::ops::Range;
 
+use flotilla_module::ModuleValue;
+
 use super::changed_keys::ChangeKind;
 use super::expiry::Expired;
 use super::free_queue::FreeQueue;
@@ -179,6 +181,28 @@ impl Change<'_> {
             edit(string);
             (large, ())
         });
+    }
+
+    /// Edits the value in `bucket` in place. The caller has checked that it has a module's type.
+    pub(super) fn edit_module(
+        mut self,
+        hash: u64,
+        key: &[u8],
+        bucket: Bucket,
+        edit: &mut dyn FnMut(&mut dyn ModuleValue),
+    ) {
+        self.preserve_tree(hash, key, bucket);
+        let edited = self.table.change_tree(self.hasher, hash, bucket, |mut large| {
+            let Large::Module(module) = &mut large else { unreachable!("the kind was checked") };
+            let edited = module.edit(edit);
+            (large, edited)
+        });
+        if edited.unshared_bytes > 0 {
+            self.note_replaced(hash, key, Replaced::Bytes(edited.unshared_bytes));
+        }
+        if edited.is_changed {
+            self.write(hash, key);
+        }
     }
 
     /// Saves the old state of the tree in `bucket` before an edit. A snapshot that has yet to write

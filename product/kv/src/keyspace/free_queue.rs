@@ -124,7 +124,7 @@ impl FreeQueue {
                     None => self.opened = None,
                 }
             } else if let Some(item) = self.items.last_mut() {
-                if matches!(item.large(), Some(Large::String(_))) {
+                if matches!(item.large(), Some(Large::String(_) | Large::Module(_))) {
                     // Each piece in the leaf is an allocation.
                     steps += LONG_TEXTS_PER_LEAF - 1;
                 }

@@ -87,7 +87,7 @@ fn hash_of_values(keyspace: &Keyspace) -> u64 {
             let entry = keyspace.find(at, key, BEFORE_ANY_EXPIRY_MS);
             let mut body = vec![database];
             let value = entry.expect("a listed key exists").value;
-            serializer.write(value, &mut body).expect("there is no limit");
+            serializer.write(key, value, &mut body).expect("there is no limit");
             // The hashes are summed, so the order of the keys does not matter.
             sum = sum.wrapping_add(chain(hash_bytes(key), &body));
         });

@@ -155,6 +155,8 @@ gates! {
     FastPurges = 6,
     /// `XINFO STREAM` has the fields of `XADD IDMP` and `XNACK` also if the stream uses neither.
     AllStreamFields = 6,
+    /// Keys may hold filters, sketches, time series and suggestions, also in `RESTORE`.
+    ModuleTypes = 6,
 }
 
 impl Gate {

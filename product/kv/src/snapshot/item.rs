@@ -135,7 +135,7 @@ impl<'a> SnapshotItem<'a> {
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
         let mut serializer = Serializer::unlimited(server, self.hasher, self.now_ms, &wall_ms);
         serializer.guards_lengths = guards;
-        let version = serializer.write(self.value, out).expect("there is no limit");
+        let version = serializer.write(self.key(), self.value, out).expect("there is no limit");
         Some((version, serializer.losses))
     }
 

@@ -156,7 +156,7 @@ impl OpenTree {
 /// Whether an 8-byte score precedes each entry.
 fn has_scores(kind: Kind) -> bool {
     match kind {
-        Kind::SortedSet | Kind::ExpiringHash | Kind::Stream => true,
+        Kind::SortedSet | Kind::ExpiringHash | Kind::Stream | Kind::Module => true,
         Kind::Hash | Kind::List | Kind::Set | Kind::Json | Kind::LongString => false,
     }
 }
@@ -170,7 +170,9 @@ fn read_entry<'a>(reader: &mut Reader<'a>, kind: Kind) -> Result<Option<Entry<'a
     let Some(word) = word else { return Ok(None) };
     let mut width = match kind {
         Kind::Hash | Kind::Stream => 2,
-        Kind::List | Kind::Set | Kind::SortedSet | Kind::Json | Kind::LongString => 1,
+        Kind::List | Kind::Set | Kind::SortedSet | Kind::Json | Kind::LongString | Kind::Module => {
+            1
+        }
         // An entry with the score 0 is a field with its value. Any other is a field with its expiry
         // as the score.
         Kind::ExpiringHash => 1 + usize::from(word == 0),

@@ -10,8 +10,8 @@
 
 use flotilla_rdb::{Kind, Piece};
 
-use super::StringView;
 use super::stream::StreamEncoder;
+use super::{StringView, module};
 
 /// A command ends at this number of entries, or once its arguments have this many bytes.
 const ENTRIES_PER_COMMAND: usize = 1_000;
@@ -51,6 +51,7 @@ impl<'a> Encoder<'a> {
             Kind::SortedSet => b"ZADD",
             Kind::Hash => b"HSET",
             Kind::Stream => b"XADD",
+            Kind::Module(_) => b"RESTORE",
             Kind::Other => b"JSON.SET",
         };
         Self {
@@ -81,6 +82,7 @@ impl<'a> Encoder<'a> {
                 self.expiries.extend(expires_at_ms.map(|at_ms| (self.ends.len(), at_ms)));
                 self.push_entry(&texts, emit);
             }
+            Piece::Module(value) => module::emit_commands(value, self.key, emit),
             of_stream => self.stream.get_or_insert_default().push(self.key, of_stream, emit),
         }
     }

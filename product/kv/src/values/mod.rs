@@ -1,5 +1,5 @@
-//! The values of keys: [strings](string), hashes, lists, sets, sorted sets, streams and
-//! [JSON](json).
+//! The values of keys: [strings](string), hashes, lists, sets, sorted sets, streams,
+//! [JSON](json), and the types of Redis's [modules](module).
 //!
 //! A collection has two forms. A small collection is a [packed string](packed), which the tables
 //! store, digest, snapshot and free like any string. A collection that outgrows that form becomes a
@@ -27,6 +27,7 @@ pub(crate) mod hash;
 pub(crate) mod json;
 pub(crate) mod keyed;
 pub(crate) mod list;
+pub(crate) mod module;
 pub(crate) mod packed;
 mod relocation;
 pub(crate) mod rows;
@@ -43,6 +44,7 @@ pub(crate) use element::Element;
 pub(crate) use hash::{Hash, HashEdit};
 pub(crate) use keyed::{Set, SetEdit};
 pub(crate) use list::ListEdit;
+pub(crate) use module::{Module, module_of};
 pub(crate) use rows::Rows;
 pub(crate) use sorted_set::{ScoredMember, SortedSet, SortedSetEdit, sort_by_score};
 pub(crate) use stream::{StreamEdit, StreamTree};
@@ -95,6 +97,8 @@ kinds! {
     Json = 7,
     /// A string in pieces, from feature level 6 on. A flat string has no kind.
     LongString = 8,
+    /// A value of a module's type, from feature level 6 on. It has no packed form.
+    Module = 9,
 }
 
 impl Kind {
@@ -102,7 +106,7 @@ impl Kind {
     pub(crate) fn width(self) -> usize {
         match self {
             Self::Hash | Self::SortedSet | Self::ExpiringHash | Self::Stream => 2,
-            Self::List | Self::Set | Self::Json | Self::LongString => 1,
+            Self::List | Self::Set | Self::Json | Self::LongString | Self::Module => 1,
         }
     }
 }
@@ -162,6 +166,10 @@ impl Value<'_> {
             Some(Kind::SortedSet) => flotilla_rdb::Kind::SortedSet,
             Some(Kind::Stream) => flotilla_rdb::Kind::Stream,
             Some(Kind::Json) => flotilla_rdb::Kind::Other,
+            Some(Kind::Module) => {
+                let value = module_of(*self).expect("a value opens as its own kind");
+                flotilla_rdb::Kind::Module(value.module_type().name)
+            }
         }
     }
 }
@@ -216,6 +224,8 @@ pub(crate) enum Large {
     Json(Box<Pieces>),
     /// A string.
     String(Box<StringTree>),
+    /// A value of a module's type.
+    Module(Module),
 }
 
 /// Changing one entry of a tree costs as much as adding this many entries to a new tree.
@@ -287,6 +297,7 @@ impl Large {
             Kind::Stream => Self::Stream(Box::default()),
             Kind::Json => Self::Json(Box::new(Pieces::empty(json::piece_bytes()))),
             Kind::LongString => Self::String(Box::default()),
+            Kind::Module => Self::Module(Module::default()),
         }
     }
 
@@ -301,6 +312,7 @@ impl Large {
             Self::Stream(_) => Kind::Stream,
             Self::Json(_) => Kind::Json,
             Self::String(_) => Kind::LongString,
+            Self::Module(_) => Kind::Module,
         }
     }
 
@@ -314,6 +326,7 @@ impl Large {
             Self::Stream(stream) => stream.rows_len(),
             Self::Json(pieces) => pieces.count(),
             Self::String(string) => string.count(),
+            Self::Module(module) => module.len(),
         }
     }
 
@@ -322,6 +335,7 @@ impl Large {
         match self {
             Self::Json(pieces) => pieces.text_len() / json::ELEMENT_BYTES,
             Self::String(string) => string.len() / string::BYTES_PER_ELEMENT,
+            Self::Module(module) => module.sums().bytes as usize / module::BYTES_PER_ELEMENT,
             _ => self.len(),
         }
     }
@@ -338,6 +352,7 @@ impl Large {
                 Sums { bytes: pieces.memory_bytes() as u64, digest: pieces.digest() }
             }
             Self::String(string) => string.sums(),
+            Self::Module(module) => module.sums(),
         }
     }
 
@@ -387,6 +402,7 @@ impl Large {
             Self::String(string) => {
                 string.pieces_from(position).all(|text| visitor(0, &[Element::Text(text)]))
             }
+            Self::Module(module) => module.visit(position, &mut visitor),
         };
     }
 
@@ -414,13 +430,15 @@ impl Large {
             (Self::Stream(stream), row) => stream.push_loaded(word, row),
             (Self::Json(pieces), &[Element::Text(text)]) => pieces.push(text).ok(),
             (Self::String(string), &[Element::Text(text)]) => string.push_loaded(text),
+            (Self::Module(module), &[Element::Text(text)]) => module.push_loaded(word, text),
             (
                 Self::Hash(_)
                 | Self::Set(_)
                 | Self::List(_)
                 | Self::SortedSet(_)
                 | Self::Json(_)
-                | Self::String(_),
+                | Self::String(_)
+                | Self::Module(_),
                 _,
             ) => None,
         }
@@ -456,7 +474,7 @@ impl Large {
     }
 
     /// The trees with one and with two elements per entry, in a fixed order. A stream's consumer
-    /// groups and producers, and the pieces of a JSON document or a string, have no journals.
+    /// groups and producers, and the values in pieces, have no journals.
     fn trees(
         &mut self,
     ) -> (impl Iterator<Item = &mut Tree<1>>, impl Iterator<Item = &mut Tree<2>>) {
@@ -472,7 +490,7 @@ impl Large {
                 (Some(by_score), [Some(by_member), None])
             }
             Self::Stream(stream) => (None, [Some(stream.entries_tree_mut()), None]),
-            Self::Json(_) | Self::String(_) => (None, [None, None]),
+            Self::Json(_) | Self::String(_) | Self::Module(_) => (None, [None, None]),
         };
         (narrow.into_iter(), wide.into_iter().flatten())
     }
@@ -487,6 +505,7 @@ impl Large {
             Self::Stream(stream) => stream.free_step(),
             Self::Json(pieces) => pieces.free_step(),
             Self::String(string) => string.free_step(),
+            Self::Module(module) => module.free_step(),
         }
     }
 }

@@ -98,8 +98,8 @@ pub(crate) fn kind_of(packed: &[u8]) -> Option<Kind> {
     let (codes, payloads) = rest.split_at_checked(count)?;
     let kind = Kind::from_byte(kind)?;
     match kind {
-        // Streams and strings have no packed form, and a JSON document was handled above.
-        Kind::Stream | Kind::LongString | Kind::Json => return None,
+        // A JSON document was handled above, and the others have no packed form.
+        Kind::Stream | Kind::LongString | Kind::Module | Kind::Json => return None,
         Kind::ExpiringHash => return super::hash::is_expiring(packed).then_some(kind),
         Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => {}
     }

@@ -19,7 +19,7 @@ impl Large {
             Self::Set(set) => set.tree.relocate(row, relocate),
             Self::Stream(stream) => stream.entries.records.tree.relocate(row, relocate),
             // Several versions may share a piece.
-            Self::Json(_) | Self::String(_) => None,
+            Self::Json(_) | Self::String(_) | Self::Module(_) => None,
             // The rows of the tree by member are numbered after those of the tree by score.
             Self::SortedSet(ScoredTree { by_score, by_member, .. }) => {
                 match row.checked_sub(by_score.len()) {

@@ -20,7 +20,7 @@ use flotilla_rdb::write::{self, Type};
 
 use super::json::json_of;
 use super::stream::stream_of;
-use super::{Hash, Kind, Set, SortedSet, StringView, Value, list};
+use super::{Hash, Kind, Set, SortedSet, StringView, Value, list, module_of};
 use crate::hashing::KeyHasher;
 
 pub(crate) use entries::Remainder;
@@ -28,7 +28,7 @@ pub(crate) use entries::Remainder;
 const OPENS: &str = "a value opens as its own kind";
 
 /// The format version of Redis 5.0, which has all plain types.
-const VERSION: u16 = 9;
+pub(super) const VERSION: u16 = 9;
 
 /// The oldest server that must read a serialized value.
 ///
@@ -163,16 +163,21 @@ impl<'a> Serializer<'a> {
         }
     }
 
-    /// Appends type and value; returns the format version that the type requires. After an error,
-    /// `out` may have a part of the value.
-    pub(crate) fn write(&mut self, value: Value<'_>, out: &mut Vec<u8>) -> Result<u16, Excess> {
+    /// Appends the type and the value of a key; returns the format version that the type requires.
+    /// After an error, `out` may have a part of the value.
+    pub(crate) fn write(
+        &mut self,
+        key: &[u8],
+        value: Value<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<u16, Excess> {
         let (version, mut remainder) = self.begin(value, usize::MAX, out)?;
         // `begin` has checked the length of a text or a stream.
         let limit = match value.kind() {
             None | Some(Kind::LongString | Kind::Json | Kind::Stream) => usize::MAX,
             Some(_) => self.bytes_max,
         };
-        if self.resume(value, &mut remainder, limit, out) {
+        if self.resume(key, value, &mut remainder, limit, out) {
             Ok(version)
         } else {
             Err(Excess::Bytes)
@@ -203,7 +208,12 @@ impl<'a> Serializer<'a> {
                 let len = json_of(value).expect(OPENS).text_len();
                 self.check_pieces(value, len)?;
                 write::json_head(len, out);
-                write::json_end(&mut remainder.tail);
+                write::module_end(&mut remainder.tail);
+            }
+            Some(Kind::Module) => {
+                self.check_pieces(value, value.bytes() as usize)?;
+                write::module_head(module_of(value).expect(OPENS).module_type(), out);
+                write::module_end(&mut remainder.tail);
             }
             Some(Kind::List) => {
                 out.push(Type::List as u8);
@@ -249,7 +259,7 @@ impl<'a> Serializer<'a> {
         }
     }
 
-    /// Fails if a text of this length is in pieces, and too long.
+    /// Fails if a value of this length is in pieces, and too long.
     fn check_pieces(&self, value: Value<'_>, len: usize) -> Result<(), Excess> {
         let is_in_pieces = matches!(value, Value::Large(_));
         if is_in_pieces && len > self.bytes_max { Err(Excess::Bytes) } else { Ok(()) }

@@ -10,13 +10,14 @@
 //! These functions know no clock, so they include the expired fields of a hash.
 
 use flotilla_json::Stored;
+use flotilla_rdb::Piece;
 
 use super::element::{Digits, Element};
 use super::encode::{Encoder, score_text};
 use super::hash::packed_fields;
 use super::sorted_set::{score_of, score_of_word};
 use super::stream::stream_of;
-use super::{Kind, Large, Rows, StringView, Value, packed};
+use super::{Kind, Large, Rows, StringView, Value, module_of, packed};
 use crate::hashing::{chain, chain_in_parts, hash_words};
 
 impl Value<'_> {
@@ -27,6 +28,9 @@ impl Value<'_> {
         if let Some(string) = StringView::of(*self) {
             encoder.push_string(string, emit);
         }
+        if let Some(value) = module_of(*self) {
+            encoder.push(Piece::Module(value), emit);
+        }
         self.each_entry(&mut |entry| encoder.push_entry(entry, emit));
         encoder.finish(emit);
     }
@@ -36,6 +40,9 @@ impl Value<'_> {
     pub(crate) fn contents_digest(&self) -> u64 {
         if let Some(stream) = stream_of(*self) {
             return stream.contents_digest();
+        }
+        if let Some(value) = module_of(*self) {
+            return value.contents_digest();
         }
         let Some(string) = StringView::of(*self) else {
             let is_list = self.kind() == Some(Kind::List);
@@ -52,7 +59,8 @@ impl Value<'_> {
 
     /// Passes the texts of each entry of a collection to `visitor`, in the order in which commands
     /// take them: for a sorted set, the score first. Omits the expiry times of hash fields. Streams
-    /// produce commands instead. A document is one entry: the root path and the text.
+    /// and modules' values produce commands instead. A document is one entry: the root path and the
+    /// text.
     pub(crate) fn each_entry(&self, visitor: &mut dyn FnMut(&[&[u8]])) {
         let mut emit = |entry: &[Element<'_>], score: Option<f64>| {
             let mut buffers: [Digits; 2] = [[0; 20]; 2];
@@ -68,8 +76,8 @@ impl Value<'_> {
         };
         match *self {
             Self::String(_)
-            | Self::Packed(Kind::Stream | Kind::LongString, _)
-            | Self::Large(Large::Stream(_) | Large::String(_)) => {}
+            | Self::Packed(Kind::Stream | Kind::LongString | Kind::Module, _)
+            | Self::Large(Large::Stream(_) | Large::String(_) | Large::Module(_)) => {}
             Self::Packed(Kind::Json, packed) => visitor(&[b"$", &packed[1..]]),
             Self::Large(Large::Json(pieces)) => {
                 visitor(&[b"$", &Stored::Pieces(pieces).root().text()]);

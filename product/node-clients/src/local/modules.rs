@@ -1,10 +1,9 @@
 //! `MODULE LIST` and `FT.CONFIG`: the modules of Redis whose commands are built in, and the
 //! settings of the one for search.
 //!
-//! Flotilla loads no module. But libraries ask for the list before they use JSON or search, so a
-//! cluster lists both modules. Libraries also set
-//! options of search at their start. No such option can change here, so `FT.CONFIG SET` succeeds
-//! only with the value that is in force.
+//! Flotilla loads no module. But libraries ask for the list before they use such commands, so a
+//! cluster lists the modules. Libraries also set options of search at their start. No such option
+//! can change here, so `FT.CONFIG SET` succeeds only with the value that is in force.
 
 use flotilla_resp::encode;
 use flotilla_search::limits::{ROWS_MAX, WORK_MAX, WORK_PER_MS};
@@ -12,7 +11,8 @@ use flotilla_search::limits::{ROWS_MAX, WORK_MAX, WORK_PER_MS};
 use crate::connection::{Client, Protocol};
 
 /// The names and versions in Redis Stack 7.4, by which libraries choose their commands.
-pub(super) const MODULES: &[(&str, i64)] = &[("search", 21_005), ("ReJSON", 20_803)];
+pub(super) const MODULES: &[(&str, i64)] =
+    &[("search", 21_005), ("ReJSON", 20_803), ("bf", 20_802), ("timeseries", 11_202)];
 
 /// The only pattern that `FT.CONFIG` takes.
 const ALL_OPTIONS: &[u8] = b"*";

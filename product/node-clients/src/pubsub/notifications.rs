@@ -106,7 +106,7 @@ impl EventClasses {
 }
 
 /// The letter of an event's class, as in Redis. Most events begin with the letter of their type;
-/// `g` begins the geo commands, which change sorted sets, and `j` those of JSON.
+/// `g` begins the geo commands, which change sorted sets. The events of modules have a dot.
 fn class_of(event: &str) -> char {
     match event {
         "new" => 'n',
@@ -114,12 +114,12 @@ fn class_of(event: &str) -> char {
         "evicted" => 'e',
         "set" | "setrange" | "setbit" | "append" | "incrby" | "incrbyfloat" | "pfadd" => '$',
         "rpush" | "rpop" | "sortstore" => 'l',
+        _ if event.contains('.') => 'd',
         _ => match event.as_bytes().first() {
             Some(b'l') => 'l',
             Some(b's') => 's',
             Some(b'h') => 'h',
             Some(b'z' | b'g') => 'z',
-            Some(b'j') => 'd',
             Some(b'x') => 't',
             _ => 'g',
         },

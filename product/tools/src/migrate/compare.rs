@@ -312,7 +312,7 @@ impl Fingerprint {
     ) -> anyhow::Result<Option<Self>> {
         let is_live = |expires_at_ms: Option<u64>| expires_at_ms.is_none_or(|at| at > now_ms);
         let expires_at_ms = key.expires_at_ms.unwrap_or(0);
-        let mut it = Self { kind: key.kind as u64, expires_at_ms, ..Self::default() };
+        let mut it = Self { kind: hash_of(key.kind), expires_at_ms, ..Self::default() };
         let mut count = 0_u64;
         let mut group = 0;
         let mut consumer = 0;
@@ -335,6 +335,7 @@ impl Fingerprint {
                     it.field_expiry ^= at_ms.map_or(0, |at_ms| hash_of((texts[0], at_ms)));
                     hash_of(texts)
                 }
+                Piece::Module(value) => value.contents_digest(),
                 Piece::Entry(id, texts) => hash_of((id, texts)),
                 Piece::Head(head) => hash_of(head.last_id),
                 Piece::Group { name, last_id, .. } => {

@@ -278,6 +278,9 @@ fn reason(omission: &Omission) -> String {
              RedisJSON 2.0 to 8.8"
                 .to_owned()
         }
+        Omission::Module(name) if flotilla_kv::MODULE_TYPES.iter().any(|it| it.name == name) => {
+            format!("the value of the type {name} is damaged, too large, or of an unknown version")
+        }
         Omission::Module(name) => format!("the value has the module type {name}"),
         Omission::Array => "the value is an array".to_owned(),
         Omission::Type(name) => format!("the value is a {name}"),

@@ -106,7 +106,9 @@ impl Page {
         let mut fingerprints = BTreeMap::new();
         let Some(writer) = writer else { return Ok(fingerprints) };
         let file = writer.finish()?;
-        let mut reader = Reader::open(Box::new(file.as_slice()))?.with_json();
+        let mut reader = Reader::open(Box::new(file.as_slice()))?
+            .with_json()
+            .with_modules(flotilla_kv::MODULE_TYPES);
         while let Some(Record::Key(key)) = reader.next_record()? {
             if let Some(fingerprint) = Fingerprint::of(&key, &mut reader, now_ms)? {
                 fingerprints.insert(Place { database: key.database, key: key.name }, fingerprint);

@@ -89,6 +89,15 @@ impl Scale {
             let mut length = 0;
             reader.value(&mut |piece| length += piece.text_bytes())?;
             (Replay::string_memory(&key.name, length, expires), rounding_of_string(length as u64))
+        } else if let Kind::Module(_) = key.kind {
+            let mut length = 0;
+            reader.value(&mut |piece| {
+                if let Piece::Module(value) = piece {
+                    length = value.bytes_and_digest().0;
+                }
+            })?;
+            // Pieces fill their allocations.
+            (Replay::string_memory(&key.name, length, expires), 0)
         } else {
             let bytes = self.build(key, reader)?;
             (bytes, if bytes < ROUNDED_FROM_BYTES { 0 } else { bytes / ROUNDING_PART })

@@ -166,8 +166,8 @@ pub(super) struct Written {
     /// The version in the file's header.
     version: u16,
     keys: u64,
-    /// The JSON documents among the keys.
-    documents: u64,
+    /// The keys that have a module's type, such as JSON.
+    module_values: u64,
     libraries: usize,
     /// The commands that create the search indexes in another server.
     index_commands: Vec<String>,
@@ -196,13 +196,17 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     } else {
         replace(&export.file, &mut write)?
     };
-    let Written { version, keys, documents, libraries, index_commands, users, bytes, .. } = written;
+    let Written { version, keys, module_values, libraries, index_commands, users, bytes, .. } =
+        written;
     let mut warnings = written.warnings;
     progress.clear();
     written.left_out.iter().for_each(|warning| warnings.add(None, warning));
-    if documents > 0 {
-        let reason = "only a server with a JSON module loads the file";
-        warnings.add(None, &format!("{documents} keys are JSON documents: {reason}"));
+    if module_values > 0 {
+        let reason = "only a server with those modules loads the file";
+        warnings.add(
+            None,
+            &format!("{module_values} keys have types of modules, such as JSON: {reason}"),
+        );
     }
     let summary = if export.json {
         serde_json::to_string_pretty(&json!({
@@ -374,7 +378,7 @@ impl Cluster {
         }
         let mut keys = 0;
         let mut body = Vec::new();
-        let mut documents = 0;
+        let mut module_values = 0;
         for shard in &manifest.shards {
             read_through(backup.path(), &shard.file, &mut |_, _| (), &mut |item| {
                 // The key of a running `import --follow` is no data of the user.
@@ -390,7 +394,7 @@ impl Cluster {
                 for reason in reasons.chain(format.refusal(&body)) {
                     warnings.add(Some((database, key)), &reason);
                 }
-                documents += u64::from(flotilla_kv::is_json_dump(&body));
+                module_values += u64::from(flotilla_kv::is_module_dump(&body));
                 keys += 1;
                 progress.show(|| format!("written: {keys} keys"));
                 writer.key(database, key, item.expires_at_ms(), &body).context(UNWRITABLE)
@@ -402,7 +406,7 @@ impl Cluster {
         Ok(Written {
             version,
             keys,
-            documents,
+            module_values,
             libraries: codes.len(),
             index_commands,
             left_out,

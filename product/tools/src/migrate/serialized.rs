@@ -10,13 +10,14 @@
 //! | long string | `SET`, and `SETRANGE` for each further 4 MiB |
 //! | small stream | one `RESTORE` |
 //! | large stream | `RESTORE` of its *frame*, which is the stream without its entries, and then the entries |
+//! | a module's type | one `RESTORE`, or the type's commands for a large value |
 //! | any other | commands that add the elements |
 //!
 //! Except after a lone `SET`, `PEXPIREAT` comes last. So a key that expires meanwhile leaves no
 //! part behind.
 
 use anyhow::Context as _;
-use flotilla_kv::{ArgsBuf, Encoder, STRING_BYTES_PER_COMMAND};
+use flotilla_kv::{ArgsBuf, Encoder, MODULE_TYPES, STRING_BYTES_PER_COMMAND};
 use flotilla_rdb::{JSON_TYPE, Key, Kind, Payload, Piece, Reader};
 
 use super::buckets::Bucket;
@@ -76,6 +77,7 @@ impl Serialized<'_, '_> {
                 Payload::open(bytes)
                     .context("a damaged dump")?
                     .with_json()
+                    .with_modules(MODULE_TYPES)
                     .value(usize::MAX, sink)?;
                 (is_stream && bytes.len() <= SMALL_STREAM_BYTES).then(|| bytes.to_vec())
             }
@@ -137,7 +139,7 @@ pub(super) fn is_whole_string(words: &[&[u8]]) -> bool {
     matches!(words, [b"SET", _, value] if value.len() < STRING_BYTES_PER_COMMAND)
 }
 
-/// The name of a type that a cluster holds. JSON is the only such type of a module.
+/// The name of a type that a cluster holds. JSON is the only such type without a kind.
 pub(crate) fn type_name(kind: Kind) -> &'static str {
     if kind == Kind::Other { JSON_TYPE } else { kind.name() }
 }

@@ -177,7 +177,8 @@ impl SourceFile {
             if !has_snapshot {
                 return Ok(Commands::new(bytes, 0));
             }
-            let mut reader = Reader::open(bytes)?.with_json();
+            let mut reader =
+                Reader::open(bytes)?.with_json().with_modules(flotilla_kv::MODULE_TYPES);
             while let Some(record) = reader.next_record()? {
                 visit(record, &mut reader)?;
             }

@@ -21,6 +21,7 @@ use super::meter::Meter;
 use super::requests::{Manner, line, series, shown};
 use super::rig::Rig;
 use crate::clock::SECOND;
+use crate::mixed::modules::{MODULE_FAMILIES, module_family};
 use crate::random::Random;
 use crate::sweeps::forms::{Form, Words, rows};
 
@@ -39,8 +40,8 @@ const SLACK_BYTES: i64 = 4 << 20;
 /// The count leaves out the heads of the slots' tables, which the node measures as overhead.
 const SLOT_HEADS_BYTES: i64 = 4 << 20;
 
-/// The families whose commands work on a type of value.
-const TYPES: [Family; 10] = [
+/// The families whose commands work on a type of value, apart from those of modules.
+const CORE_TYPES: [Family; 10] = [
     Family::String,
     Family::Bitmap,
     Family::HyperLogLog,
@@ -83,8 +84,14 @@ pub(super) fn run(numbers: impl Iterator<Item = usize>, meter: Meter) -> Result<
     findings.into_result()
 }
 
+/// All families whose commands work on a type of value.
+fn types() -> Vec<Family> {
+    CORE_TYPES.into_iter().chain(MODULE_FAMILIES.iter().map(|it| it.family)).collect()
+}
+
 fn specs() -> impl Iterator<Item = &'static Spec> {
-    let meets_value = |spec: &Spec| spec.family == Family::Generic || TYPES.contains(&spec.family);
+    let meets_value =
+        |spec: &Spec| spec.family == Family::Generic || types().contains(&spec.family);
     let meets_all_keys =
         |spec: &Spec| matches!(spec.route, Route::EveryShard(_) | Route::Scan) && !spec.is_own();
     rows().filter(move |spec| (spec.has_keys() && meets_value(spec)) || meets_all_keys(spec))
@@ -96,7 +103,7 @@ impl Case {
         let spec = specs().nth(number % round()).expect("the position is within the round");
         let family = match spec.family {
             _ if !spec.has_keys() => Family::Server,
-            Family::Generic => *random.pick(&TYPES),
+            Family::Generic => *random.pick(&types()),
             family => family,
         };
         let shards = *random.pick(&[1, 3]);
@@ -181,6 +188,10 @@ impl Case {
 
     /// The requests that build the large value.
     fn build(&self) -> Vec<Words> {
+        if let Some(module) = module_family(self.family.name()) {
+            let texts = (module.large_value)(self.value_bytes);
+            return texts.iter().map(|text| line(&text.replace('@', &self.key))).collect();
+        }
         // A sorted set has each member twice.
         let is_sorted = matches!(self.family, Family::SortedSet | Family::Geo);
         let stored_bytes = self.element_bytes * if is_sorted { 2 } else { 1 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::VALUE_KINDS;
+use flotilla_kv::{MODULE_TYPES, VALUE_KINDS};
 use flotilla_resp::Value;
 
 use super::{Scene, ask, encoded, words};
@@ -15,6 +15,7 @@ const SIZES: [usize; 2] = [5, 1_100];
 /// The commands for a kind. `key` stands for the key, `#` for an element's number, and `wide` for a
 /// text by which a large stream exceeds one `RESTORE`.
 struct Sample {
+    start: &'static str,
     element: &'static str,
     finish: &'static str,
     /// Shows all that a client can see. The elements of the first reply are sorted, in tuples of
@@ -23,7 +24,13 @@ struct Sample {
     unordered: usize,
 }
 
+/// For each type of a module: its name, and `start`, `element`, `finish` and `reads`.
+const MODULES: &[(&str, [&str; 4])] = &[];
+
 fn sample(kind: &str) -> Sample {
+    if let Some((_, [start, element, finish, reads])) = MODULES.iter().find(|it| it.0 == kind) {
+        return Sample { start, element, finish, reads, unordered: 0 };
+    }
     let (element, finish, reads, unordered) = match kind {
         "String" => ("APPEND key #\0", "", "GET key", 0),
         "LongString" => {
@@ -54,12 +61,14 @@ fn sample(kind: &str) -> Sample {
         }
         _ => panic!("the kind {kind} needs a sample"),
     };
-    Sample { element, finish, reads, unordered }
+    Sample { start: "", element, finish, reads, unordered }
 }
 
 /// The key, the size and the sample of each value.
 fn samples() -> impl Iterator<Item = (String, usize, Sample)> {
-    VALUE_KINDS.iter().flat_map(|kind| SIZES.map(|it| (format!("v:{kind}:{it}"), it, sample(kind))))
+    let kinds = VALUE_KINDS.iter().copied().filter(|kind| *kind != "Module");
+    let kinds = kinds.chain(MODULE_TYPES.iter().map(|it| it.name));
+    kinds.flat_map(|kind| SIZES.map(|it| (format!("v:{kind}:{it}"), it, sample(kind))))
 }
 
 /// Sends commands for a key, none of which may fail.
@@ -76,7 +85,7 @@ fn fill(wire: &mut Wire) {
         let element = sample.element.replace("wide", &"w".repeat(7 * size));
         let lines: Vec<_> =
             (1..=size).map(|it| element.replace('#', &(1_000 + it).to_string())).collect();
-        run(wire, &key, &format!("{};{}", lines.join(";"), sample.finish));
+        run(wire, &key, &format!("{};{};{}", sample.start, lines.join(";"), sample.finish));
         if size == SIZES[1] {
             run(wire, &key, "PEXPIREAT key 4102444800000");
         }

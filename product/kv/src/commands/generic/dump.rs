@@ -22,6 +22,7 @@ use crate::execute::{
     json_bytes_max, reply_max, work_max,
 };
 use crate::values::Value;
+use crate::values::module::MODULE_TYPES;
 use crate::values::serialize::{Excess, Serializer, Server};
 use content::Content;
 use flotilla_rdb::write::{self, Type};
@@ -45,7 +46,7 @@ pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         encode::null(out);
         return Ok(());
     };
-    encode::bulk(out, payload_of(call, entry.value)?);
+    encode::bulk(out, payload_of(call, call.arg(1), entry.value)?);
     Ok(())
 }
 
@@ -54,14 +55,18 @@ pub(crate) fn has_expiring_fields(payload: &[u8]) -> bool {
     payload.first() == Some(&(Type::ExpiringHash as u8))
 }
 
-/// Whether a payload that `DUMP` has written is a JSON document.
-pub fn is_json_dump(payload: &[u8]) -> bool {
+/// Whether a payload that `DUMP` has written has a module's type, such as JSON.
+pub fn is_module_dump(payload: &[u8]) -> bool {
     payload.first() == Some(&write::MODULE_TYPE)
 }
 
 /// Serializes a value, with Unix times for the expiries of its fields. Fails at the limits on the
 /// work and on the reply.
-pub(crate) fn payload_of(call: &ReadCall<'_>, value: Value<'_>) -> Result<Vec<u8>, Failure> {
+pub(crate) fn payload_of(
+    call: &ReadCall<'_>,
+    key: &[u8],
+    value: Value<'_>,
+) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let mut serializer = Serializer {
         server: Server::Redis8,
@@ -74,7 +79,7 @@ pub(crate) fn payload_of(call: &ReadCall<'_>, value: Value<'_>) -> Result<Vec<u8
         bytes_max: reply_max(),
         losses: Vec::new(),
     };
-    let version = serializer.write(value, &mut bytes).map_err(|excess| match excess {
+    let version = serializer.write(key, value, &mut bytes).map_err(|excess| match excess {
         Excess::Elements => Failure::TooMuchWork,
         Excess::Bytes => Failure::ReplyTooLong,
     })?;
@@ -145,12 +150,15 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     check_step(call.arg(3).len() / ELEMENT_BYTES)?;
     let mut payload = open(call.arg(3), call.level()).ok_or(BAD_CHECKSUM)?;
     // A quiet command (`args.rs`) carries a value of another shard. That shard may have committed
-    // already, while this entry's leader had yet to learn of the feature level. So such a JSON
-    // document is accepted at any level.
+    // already, while this entry's leader had yet to learn of the feature level. So such a
+    // value is accepted at any level.
     if call.args.is_quiet() {
         payload = payload.with_json();
     } else if Gate::Json.is_open(call.level()) {
         payload = payload.with_json_within(json_bytes_max());
+    }
+    if call.args.is_quiet() || Gate::ModuleTypes.is_open(call.level()) {
+        payload = payload.with_modules(MODULE_TYPES);
     }
     let content = Content::read(payload)?;
     let unit = if is_absolute { Unit::MillisecondsAt } else { Unit::Milliseconds };
@@ -174,7 +182,8 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 /// Whether `RESTORE` accepts a payload of another shard, from feature level 2 on. A cross-shard
 /// call checks that before it commits, since the receiving shard can no longer refuse.
 pub(crate) fn is_readable(bytes: &[u8]) -> bool {
-    Payload::open(bytes).is_some_and(|payload| Content::read(payload.with_json()).is_ok())
+    let payload = Payload::open(bytes).map(|it| it.with_json().with_modules(MODULE_TYPES));
+    payload.is_some_and(|payload| Content::read(payload).is_ok())
 }
 
 #[cfg(test)]

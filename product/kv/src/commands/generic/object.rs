@@ -123,7 +123,7 @@ fn encoding_of(call: &ReadCall<'_>, value: Value<'_>) -> &'static str {
             }
             _ => "skiplist",
         },
-        Some(Kind::Json) => "raw",
+        Some(Kind::Json | Kind::Module) => "raw",
         Some(Kind::Stream) => "stream",
         Some(Kind::List) => match list::rows_of(value) {
             Some(list) if fits_one_listpack(list) => "listpack",

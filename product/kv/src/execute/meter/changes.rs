@@ -17,8 +17,10 @@ use crate::values::{Kind, Value};
 pub(crate) const UNDONE_KEY_BYTES: usize = 256;
 /// A leaf of a collection's tree, with its part of the inner nodes.
 const LEAF_BYTES: u64 = 2 << 10;
-/// A piece of a long string or JSON document.
+/// A piece of a long string, a JSON document or a module's value.
 const PIECE_BYTES: u64 = 8 << 10;
+/// An item of a filter or a sketch lies in about so many pieces.
+const PIECES_PER_ITEM: u64 = 8;
 
 /// The first few small writes of a request are not worth a lookup of their keys.
 const UNCOUNTED_WRITES_MAX: u32 = 32;
@@ -103,6 +105,7 @@ fn copied_bytes(value: Value<'_>, spec: &Spec, args: Args<'_>, growth: i64) -> u
         // A push or a pop finds the leaf that the one before has copied.
         Kind::List | Kind::Stream if growth > 0 || spec.pops() => 0,
         Kind::List | Kind::Stream => LEAF_BYTES,
+        Kind::Module => named.max(1) * PIECES_PER_ITEM * PIECE_BYTES,
         _ => PIECE_BYTES,
     }
 }

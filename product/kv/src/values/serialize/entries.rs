@@ -1,9 +1,9 @@
 //! Serializes the entries of a value, in slices that may end anywhere.
 //!
 //! [`Serializer::begin`] has written the value's type and length. An *entry* is an element, a
-//! member or a field here, and also a piece of a string or of a JSON document. The position of an
-//! entry follows from the value's contents, so any replica's copy of the value can continue a
-//! [`Remainder`].
+//! member or a field here, a piece of a string or of a JSON document, or a part of a module's
+//! value. The position of an entry follows from the value's contents, so any replica's copy of the
+//! value can continue a [`Remainder`].
 
 use flotilla_json::Stored;
 use flotilla_rdb::write;
@@ -12,7 +12,7 @@ use super::{OPENS, Serializer, Server};
 use crate::values::json::json_of;
 use crate::values::slice_writer::SliceWriter;
 use crate::values::stream::stream_of;
-use crate::values::{Element, Hash, Kind, Set, SortedSet, StringView, Value, list};
+use crate::values::{Element, Hash, Kind, Set, SortedSet, StringView, Value, list, module_of};
 
 /// The part of a value that is not serialized yet.
 #[derive(Debug, Default)]
@@ -30,6 +30,7 @@ impl Serializer<'_> {
     /// complete. Only a node of a stream, and the tail, may take `out` beyond the limit.
     pub(crate) fn resume(
         &self,
+        key: &[u8],
         value: Value<'_>,
         remainder: &mut Remainder,
         limit: usize,
@@ -40,8 +41,8 @@ impl Serializer<'_> {
         } else {
             let slice = SliceWriter::new(out, limit, remainder.written);
             let mut writer =
-                EntryWriter { slice, position: remainder.position, length: Vec::new() };
-            let is_complete = self.entries(value, &mut writer);
+                EntryWriter { slice, position: remainder.position, buffer: Vec::new() };
+            let is_complete = self.entries(key, value, &mut writer);
             remainder.position = writer.position;
             remainder.written = writer.slice.written();
             is_complete
@@ -53,7 +54,7 @@ impl Serializer<'_> {
     }
 
     /// Writes the entries from the writer's position on; returns whether all have fitted.
-    fn entries(&self, value: Value<'_>, writer: &mut EntryWriter<'_>) -> bool {
+    fn entries(&self, key: &[u8], value: Value<'_>, writer: &mut EntryWriter<'_>) -> bool {
         let position = writer.position;
         match value.kind() {
             None | Some(Kind::LongString) => match StringView::of(value).expect(OPENS) {
@@ -68,6 +69,14 @@ impl Serializer<'_> {
                     writer.each(pieces.texts_from(position), EntryWriter::bytes)
                 }
             },
+            Some(Kind::Module) => {
+                let value = module_of(value).expect(OPENS);
+                writer.each(position..value.saved_parts(), |writer, part| {
+                    writer.buffer.clear();
+                    write::module_part(value, part, key, &mut writer.buffer);
+                    writer.slice.put(&writer.buffer)
+                })
+            }
             Some(Kind::List) => {
                 let elements = list::rows_of(value).expect(OPENS).elements(position);
                 writer.each(elements, EntryWriter::element)
@@ -121,8 +130,8 @@ struct EntryWriter<'a> {
     slice: SliceWriter<'a>,
     /// The position of the present entry.
     position: usize,
-    /// A buffer for an encoded length.
-    length: Vec<u8>,
+    /// A buffer for an encoded length, or a part of a module's value.
+    buffer: Vec<u8>,
 }
 
 impl EntryWriter<'_> {
@@ -150,9 +159,9 @@ impl EntryWriter<'_> {
     }
 
     fn length(&mut self, length: u64) -> bool {
-        self.length.clear();
-        write::length(length, &mut self.length);
-        self.slice.put(&self.length)
+        self.buffer.clear();
+        write::length(length, &mut self.buffer);
+        self.slice.put(&self.buffer)
     }
 
     fn bytes(&mut self, bytes: &[u8]) -> bool {

@@ -86,7 +86,7 @@ impl StreamContent {
                 }
             }
             (Piece::Messages { added, duplicates }, _) => *messages = (added, duplicates),
-            (Piece::Text(_) | Piece::Scored(..) | Piece::Field(..), _) => {
+            (Piece::Text(_) | Piece::Scored(..) | Piece::Field(..) | Piece::Module(_), _) => {
                 unreachable!("a stream has no such pieces")
             }
             (Piece::Consumer { .. } | Piece::Pending(_) | Piece::Released(_), None) => {

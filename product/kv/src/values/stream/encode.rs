@@ -41,6 +41,7 @@ impl FrameSize {
             Piece::Text(_)
             | Piece::Scored(..)
             | Piece::Field(..)
+            | Piece::Module(_)
             | Piece::Entry(..)
             | Piece::Head(_) => return false,
             Piece::Window { .. } | Piece::Messages { .. } => return true,
@@ -106,7 +107,7 @@ impl StreamEncoder {
                 set_record(key, Message { producer, name }, id.into(), emit);
             }
             Piece::Window { .. } | Piece::Messages { .. } => unreachable!("the frame has these"),
-            Piece::Text(_) | Piece::Scored(..) | Piece::Field(..) => {
+            Piece::Module(_) | Piece::Text(_) | Piece::Scored(..) | Piece::Field(..) => {
                 unreachable!("a stream has no such pieces")
             }
         }
@@ -120,7 +121,7 @@ impl StreamEncoder {
         let mut edit = StreamEdit::open(&hasher, Form::Packed(Vec::new()));
         self.frame.put(&mut edit, 0);
         let mut serializer = Serializer::unlimited(Server::Redis8, &hasher, 0, &|at_ms| at_ms);
-        let version = serializer.write(Value::Large(&edit.stream.into()), &mut payload);
+        let version = serializer.write(b"", Value::Large(&edit.stream.into()), &mut payload);
         append_footer(&mut payload, version.expect("there is no limit"));
         payload
     }

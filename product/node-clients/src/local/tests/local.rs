@@ -64,15 +64,19 @@ fn hello_describes_the_server() {
         let module = |name: &str, version: u32| {
             let header = if proto == 3 { "%4" } else { "*8" };
             format!(
-                "{header}\r\n$4\r\nname\r\n$6\r\n{name}\r\n$3\r\nver\r\n:{version}\r\n\
-                 $4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n"
+                "{header}\r\n$4\r\nname\r\n${}\r\n{name}\r\n$3\r\nver\r\n:{version}\r\n\
+                 $4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n",
+                name.len()
             )
         };
-        let modules = module("search", 21_005) + &module("ReJSON", 20_803);
+        let modules = module("search", 21_005)
+            + &module("ReJSON", 20_803)
+            + &module("bf", 20_802)
+            + &module("timeseries", 11_202);
         format!(
             "{header}\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n\
              $5\r\nproto\r\n:{proto}\r\n$2\r\nid\r\n:5\r\n$4\r\nmode\r\n${}\r\n{mode}\r\n\
-             $4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*2\r\n{modules}",
+             $4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*4\r\n{modules}",
             mode.len()
         )
     };

@@ -6,6 +6,7 @@
 //! only on the entry's feature level.
 
 use flotilla_json::Stored;
+use flotilla_module::ModuleValue;
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
 
 use crate::execute::{
@@ -29,7 +30,7 @@ const BAD_FORMAT: Failure = Failure::Text(b"ERR Bad data format");
 /// The pieces of a value; only the fields for its kind are used. Times are Unix milliseconds.
 #[derive(Debug)]
 pub(super) struct Content {
-    /// The value's type. `Kind::Other` is a JSON document: the value of any other module has no
+    /// The value's type. `Kind::Other` is a JSON document: the value of an unknown type has no
     /// piece, and `read` refuses it as empty.
     kind: Kind,
     /// A string, a JSON document, the elements of a list, or the members of a set.
@@ -38,6 +39,7 @@ pub(super) struct Content {
     /// The names, values and expiry times of a hash's fields.
     fields: Vec<([Vec<u8>; 2], Option<u64>)>,
     stream: StreamContent,
+    module: Option<Box<dyn ModuleValue>>,
 }
 
 impl Content {
@@ -49,6 +51,7 @@ impl Content {
             scored: Vec::new(),
             fields: Vec::new(),
             stream: StreamContent::default(),
+            module: None,
         };
         // A compressed text exists in the parser, here, and in the value.
         let text_bytes_max = full_reply_max().min(memory::bytes_left() / TEXT_COPIES);
@@ -67,7 +70,7 @@ impl Content {
             Err(Problem::TooLong) => return Err(Failure::TooLong),
             Err(_) => return Err(BAD_FORMAT),
         };
-        let Self { kind, texts, scored, fields, stream } = &content;
+        let Self { kind, texts, scored, fields, stream, module } = &content;
         // A string, like a JSON document, is exactly one piece.
         let is_long_string = *kind == Kind::String && texts[0].len() > value_max();
         if is_long_string || stream.record_bytes > MAX_REPLY_BYTES {
@@ -76,7 +79,7 @@ impl Content {
         if !stream.window.is_valid() {
             return Err(BAD_FORMAT);
         }
-        match texts.len() + scored.len() + fields.len() + stream.len() {
+        match texts.len() + scored.len() + fields.len() + stream.len() + module.iter().len() {
             count if count > work_max() => Err(Failure::TooMuchWork),
             // Only a stream can exist without elements.
             0 if *kind != Kind::Stream => Err(BAD_FORMAT),
@@ -89,6 +92,7 @@ impl Content {
         let text_bytes = match piece {
             Piece::Text(text) | Piece::Scored(text, _) => text.len(),
             Piece::Field([field, value], _) => field.len() + value.len(),
+            Piece::Module(_) => piece.text_bytes(),
             _ => 0,
         };
         reserve_work(PIECE_ELEMENTS)?;
@@ -97,6 +101,7 @@ impl Content {
             Piece::Text(text) => self.texts.push(text.to_vec()),
             Piece::Scored(member, score) => self.scored.push((member.to_vec(), score)),
             Piece::Field(texts, at_ms) => self.fields.push((texts.map(Vec::from), at_ms)),
+            Piece::Module(value) => self.module = Some(value.duplicate()),
             of_stream => self.stream.push(of_stream),
         }
         reserve((self.stream.record_bytes - stream_bytes) * TEXT_COPIES)
@@ -147,6 +152,11 @@ impl Content {
                     }
                 }
             }),
+            Kind::Module(_) => {
+                let value = self.module.as_ref().expect("an empty value was refused");
+                call.set_module(key, value.duplicate());
+                Ok(())
+            }
             Kind::Other => {
                 record_work(self.texts[0].len() / json::ELEMENT_BYTES);
                 call.set_json(key, Stored::Flat(&self.texts[0]));

@@ -104,7 +104,7 @@ impl Run {
                 heads.write((database.into(), key), expires_at_ms, head[0], out);
                 out.extend_from_slice(&head[1..]);
                 let is_complete = run.unfinished.is_empty()
-                    && serializer.resume(entry.value, &mut remainder, size, &mut run.file);
+                    && serializer.resume(key, entry.value, &mut remainder, size, &mut run.file);
                 if !is_complete {
                     let key = key.to_vec();
                     run.unfinished.push_back(Unfinished { place: (at, hash), key, remainder });
@@ -171,7 +171,7 @@ impl Run {
     fn add_items(&mut self, reading: &Reading<'_>) {
         if let Some(Unfinished { place, key, remainder }) = self.unfinished.front_mut() {
             let value = reading.copy.value_of(reading.keyspace, *place, key);
-            if reading.serializer.resume(value, remainder, ITEM_BYTES, &mut self.file) {
+            if reading.serializer.resume(key, value, remainder, ITEM_BYTES, &mut self.file) {
                 self.unfinished.pop_front();
             }
         }

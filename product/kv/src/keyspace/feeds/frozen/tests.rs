@@ -50,7 +50,7 @@ fn twin(keyspace: &Keyspace) -> Vec<u8> {
     let entry = keyspace.find(slot_of(b"k").into(), b"k", NOW_MS).expect("the key exists");
     let mut body = Vec::new();
     let mut serializer = Serializer::unlimited(SERVER, &keyspace.hasher, NOW_MS, &|at_ms| at_ms);
-    serializer.write(entry.value, &mut body).expect("there is no limit");
+    serializer.write(b"k", entry.value, &mut body).expect("there is no limit");
     let mut file = Vec::new();
     KeyHeads::default().write((0, b"k"), None, body[0], &mut file);
     file.extend_from_slice(&body[1..]);
