@@ -81,6 +81,7 @@ pub use engine::{Engine, Error, Limit, Limits, Run};
 pub use flags::Flags;
 pub use functions::{Function, Library, library_name};
 pub use interrupt::Interrupt;
+pub use number::format as format_number;
 pub use vm::Command;
 
 /// The Redis version that Flotilla reports to clients, and from level 2 on to scripts.

@@ -30,7 +30,7 @@ pub(crate) fn argument(number: f64) -> SmallVec<u8, 32> {
 }
 
 /// Formats a number as C's `printf` does with `%.{precision}g`.
-pub(crate) fn format(number: f64, precision: usize) -> String {
+pub fn format(number: f64, precision: usize) -> String {
     if number.is_nan() {
         return if number.is_sign_negative() { "-nan" } else { "nan" }.to_owned();
     }

@@ -32,7 +32,7 @@ impl<'a> HeaderWriter<'a> {
     /// Writes a number.
     #[inline]
     pub fn number(&mut self, number: u64) {
-        self.digest = chain(self.digest, number);
+        self.hash(number);
         self.append(&number.to_le_bytes());
     }
 
@@ -46,7 +46,7 @@ impl<'a> HeaderWriter<'a> {
     #[inline]
     pub fn string(&mut self, string: &[u8]) {
         self.number(string.len() as u64);
-        self.digest = chain(self.digest, of_words(0, 0, string));
+        self.hash(of_words(0, 0, string));
         self.append(string);
     }
 
@@ -57,6 +57,14 @@ impl<'a> HeaderWriter<'a> {
 
     pub(crate) fn written_bytes(&self) -> usize {
         self.written_bytes
+    }
+
+    /// Adds a term to the digest. The processor computes the terms of a sum side by side, which it
+    /// could not do for a chain.
+    #[inline]
+    fn hash(&mut self, word: u64) {
+        let place = chain(0, self.written_bytes as u64);
+        self.digest = self.digest.wrapping_add(chain(place, word));
     }
 
     #[inline]

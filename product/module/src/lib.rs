@@ -24,6 +24,7 @@ mod pieces;
 
 use std::any::Any;
 use std::fmt::Debug;
+use std::num::TryFromIntError;
 
 pub use array::{Array, PIECE_BYTES};
 pub use header::{HeaderReader, HeaderWriter};
@@ -37,6 +38,12 @@ const VALUE_OVERHEAD_BYTES: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value is damaged, too large, or of an unknown version")]
 pub struct Invalid;
+
+impl From<TryFromIntError> for Invalid {
+    fn from(_: TryFromIntError) -> Self {
+        Self
+    }
+}
 
 /// A value that was read, or the failure to read it.
 pub type Loaded = Result<Box<dyn ModuleValue>, Invalid>;

@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod avoided;
+mod filters;
 mod hybrid;
 mod info;
 mod json;
@@ -40,6 +41,8 @@ pub enum Area {
     Vector,
     /// `FT.HYBRID`, which needs Redis 8.4 or another Flotilla as the reference.
     Hybrid,
+    /// Bloom and cuckoo filters.
+    Filters,
 }
 
 impl Area {
@@ -62,6 +65,7 @@ impl Area {
             Self::Info => info::commands(random),
             Self::Vector => vectors::commands(random),
             Self::Hybrid => hybrid::commands(random),
+            Self::Filters => filters::commands(random),
         };
         let first = commands[0].clone();
         commands.retain(|command| !avoided::is_avoided(command, &first));

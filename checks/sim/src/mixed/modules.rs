@@ -21,7 +21,33 @@ pub(crate) struct ModuleFamily {
     pub(crate) large_arguments: Choices,
 }
 
-pub(crate) const MODULE_FAMILIES: &[ModuleFamily] = &[];
+/// Most filters grow after a few items, and some have two pieces.
+const FILTER_ARGUMENTS: Choices = &[
+    ("item", &["1", "1", "2", "3", "a", "b", "c", "d"]),
+    ("capacity", &["4", "4", "6", "9000"]),
+    ("error_rate", &["0.1", "0.001"]),
+    ("iterator", &["0", "1", "2", "2"]),
+];
+
+pub(crate) const MODULE_FAMILIES: &[ModuleFamily] = &[
+    ModuleFamily {
+        family: Family::Bloom,
+        creators: "bf.add bf.reserve",
+        small_value: &["BF.ADD @ 1"],
+        // An item takes 11 bits.
+        large_value: |bytes| vec![format!("BF.INSERT @ CAPACITY {} ITEMS 1", bytes * 8 / 11)],
+        arguments: FILTER_ARGUMENTS,
+        large_arguments: &[],
+    },
+    ModuleFamily {
+        family: Family::Cuckoo,
+        creators: "cf.add cf.reserve",
+        small_value: &["CF.ADD @ 1"],
+        large_value: |bytes| vec![format!("CF.INSERT @ CAPACITY {} ITEMS 1", 1 << bytes.ilog2())],
+        arguments: FILTER_ARGUMENTS,
+        large_arguments: &[],
+    },
+];
 
 /// The row of the family with this name, if the family is a module's.
 pub(crate) fn module_family(name: &str) -> Option<&'static ModuleFamily> {

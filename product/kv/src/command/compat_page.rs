@@ -138,8 +138,6 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 |---|---|
 | arrays | `ARSET` and the other `AR…` commands |
 | vector sets | `VADD` and the other `V…` commands |
-| time series | `TS.*` |
-| probabilistic types | `BF.*`, `CF.*`, `CMS.*`, `TDIGEST.*`, `TOPK.*` |
 | parts of JSON | `FORMAT` of `JSON.GET` and `JSON.SET`, `FPHA` of `JSON.SET` |
 | statistics | `CLUSTER SLOT-STATS`, `COMMANDLOG` |
 | migration of slots | `TRIMSLOTS`, and the `CLUSTER` subcommands `MIGRATION`, `SYNCSLOTS`, \

@@ -46,9 +46,12 @@ pub(crate) mod transactions;
 mod acl;
 mod backlog;
 mod bitmap;
+mod bloom;
 mod cluster;
 mod connection;
+mod cuckoo;
 mod feeds;
+mod filters;
 mod flotilla;
 mod functions;
 mod geo;
@@ -82,6 +85,8 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     geo::table::COMMANDS,
     stream::table::COMMANDS,
     json::table::COMMANDS,
+    bloom::table::COMMANDS,
+    cuckoo::table::COMMANDS,
     generic::table::COMMANDS,
     search::table::COMMANDS,
     transactions::COMMANDS,

@@ -157,6 +157,8 @@ mod tests {
     fn every_write_of_keys_has_events() {
         let specs = all().flat_map(|spec| spec.subcommands.iter().chain([spec]));
         let writes = specs.filter(|spec| spec.is_write() && spec.has_keys() && !spec.is_own());
+        // Redis has no events for its probabilistic types.
+        let writes = writes.filter(|spec| spec.family.module() != Some("bf"));
         let silent = writes.filter(|spec| matches!(spec.events, Events::None));
         assert_eq!(
             silent.map(|spec| spec.name).collect::<Vec<_>>(),

@@ -25,7 +25,27 @@ struct Sample {
 }
 
 /// For each type of a module: its name, and `start`, `element`, `finish` and `reads`.
-const MODULES: &[(&str, [&str; 4])] = &[];
+const MODULES: &[(&str, [&str; 4])] = &[
+    (
+        "MBbloom--",
+        [
+            // The second table of the large filter takes several commands.
+            "BF.RESERVE key 0.0001 1000 EXPANSION 2000",
+            "BF.ADD key #",
+            "",
+            "BF.DEBUG key;BF.MEXISTS key 1001 1005 2100 3000;FLOTILLA DIGEST key",
+        ],
+    ),
+    (
+        "MBbloomCF",
+        [
+            "CF.RESERVE key 1024 EXPANSION 8192",
+            "CF.ADD key #",
+            "CF.DEL key 1002",
+            "CF.DEBUG key;CF.MEXISTS key 1001 1002 2100 3000;FLOTILLA DIGEST key",
+        ],
+    ),
+];
 
 fn sample(kind: &str) -> Sample {
     if let Some((_, [start, element, finish, reads])) = MODULES.iter().find(|it| it.0 == kind) {

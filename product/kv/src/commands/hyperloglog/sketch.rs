@@ -397,19 +397,6 @@ pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
 
 /// MurmurHash64A with the seed of Redis.
 fn hash_of(element: &[u8]) -> u64 {
-    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
     const SEED: u64 = 0xadc8_3b19;
-    let mixed = |word: u64| word ^ word >> 47;
-    let mut hash = SEED ^ (element.len() as u64).wrapping_mul(FACTOR);
-    let (words, rest) = element.as_chunks::<8>();
-    for word in words {
-        let word = mixed(u64::from_le_bytes(*word).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
-        hash = (hash ^ word).wrapping_mul(FACTOR);
-    }
-    if !rest.is_empty() {
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(FACTOR);
-    }
-    mixed(mixed(hash).wrapping_mul(FACTOR))
+    murmur2::murmur64a(element, SEED)
 }

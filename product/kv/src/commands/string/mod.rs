@@ -301,4 +301,4 @@ fn value_or_null(found: Option<Found<'_>>, out: &mut Vec<u8>) -> Result<(), Fail
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -31,14 +31,18 @@ const COMMANDS: &str = "SET @ %;SET @ % GET;SET @ % KEEPTTL IFNE %;SET @ 1234567
     COPY @ @ REPLACE;TYPE @;OBJECT ENCODING @;FLOTILLA DIGEST @;LPUSH @ x;SORT {k}list GET {k}*";
 const KEYS: [&str; 3] = ["{k}0", "{k}1", "{k}2"];
 
-fn machine_at(level: u8) -> Machine {
+pub(crate) fn machine_at(level: u8) -> Machine {
     let mut machine = Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))]);
     machine.state.set_level(level);
     machine
 }
 
 /// The reply to a command on the slot of `k`; `None` at the limit of so many elements.
-fn run_within(machine: &mut Machine, words: &[&[u8]], elements: usize) -> Option<Vec<u8>> {
+pub(crate) fn run_within(
+    machine: &mut Machine,
+    words: &[&[u8]],
+    elements: usize,
+) -> Option<Vec<u8>> {
     let slot = Some(slot_of(b"k"));
     let scope = Scope { slot, now_ms: 1, ttl_clock_ms: 1, owned: SlotSet::all() };
     let args = ArgsBuf::from_slices(words);
@@ -46,11 +50,11 @@ fn run_within(machine: &mut Machine, words: &[&[u8]], elements: usize) -> Option
     machine.state.write_within(&scope, args.as_args(), elements, &mut out).then_some(out)
 }
 
-fn words_of(line: &str) -> Vec<&[u8]> {
+pub(crate) fn words_of(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()
 }
 
-fn run(machine: &mut Machine, line: &str) -> String {
+pub(crate) fn run(machine: &mut Machine, line: &str) -> String {
     let reply = run_within(machine, &words_of(line), usize::MAX).expect("there is no limit");
     reply.trim_ascii_end().escape_ascii().to_string()
 }
@@ -69,7 +73,7 @@ fn contents(machine: &mut Machine) -> Vec<String> {
     lines.map(|line| run(machine, &line)).collect()
 }
 
-fn restored(snapshot: &[u8]) -> Machine {
+pub(crate) fn restored(snapshot: &[u8]) -> Machine {
     let mut restorer = Restorer::new(1);
     restorer.chunk(snapshot).expect("a machine wrote the snapshot");
     let mut restored = restorer.finish().expect("the snapshot has its hash");

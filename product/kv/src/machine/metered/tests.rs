@@ -106,6 +106,21 @@ fn hold() -> ArgsBuf {
 }
 
 #[test]
+fn filter_that_does_not_fit_is_refused_and_changes_nothing() {
+    let mut shard = Shard::new(MIB);
+    let lines = [
+        ("BF.RESERVE k 0.01 300000000", "-OOM"),
+        ("CF.RESERVE k 300000000", "-OOM"),
+        ("BF.INSERT k CAPACITY 1 EXPANSION 9000000 ITEMS a b", "-OOM"),
+        ("EXISTS k", ":0"),
+        ("CF.RESERVE k 256 EXPANSION 32768", "+OK"),
+        ("CF.INSERT k ITEMS a a a a a", "-OOM"),
+        ("CF.COUNT k a", ":0"),
+    ];
+    assert_eq!(shard.pipeline(&lines.map(|it| it.0)), lines.map(|it| it.1));
+}
+
+#[test]
 fn pipelined_commands_run_as_far_as_they_fit() {
     let mut shard = Shard::new(5 * MIB);
     let replies = shard.pipeline(&[

@@ -5,6 +5,7 @@ mod caches;
 mod cluster_clients;
 mod cross_shard;
 mod documents;
+mod filters;
 mod keys;
 mod library;
 mod programs;
@@ -61,6 +62,7 @@ impl Workload {
 pub(super) fn all() -> Vec<Workload> {
     let mut all = never_refused();
     all.push(documents::workload(3));
+    all.push(filters::workload());
     all.extend(reports::workloads(3));
     all.extend(cross_shard::workloads());
     all.push(cluster_clients::workload());
