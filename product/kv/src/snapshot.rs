@@ -49,7 +49,7 @@
 //! for stream values lists. From feature level 5 on, a long JSON document is a tree: each entry is
 //! one text, a part of the compact text that ends between tokens. The reader computes summaries.
 //! From level 6 on, a long string is a tree too: each entry is one text, and all but the last have
-//! the same length.
+//! the same length. So is a module's value, whose entries have a prefix (`values/module.rs`).
 //!
 //! If the shard's clock is ahead of the wall clock (P9), the first checkpoint has index 0, and its
 //! hash field holds the offset in milliseconds plus one.

@@ -553,9 +553,17 @@ fn is_rewritten(directive: &Directive) -> bool {
     directive.line.is_some() && users.find(&name).is_some_and(|user| user.rules() == rules)
 }
 
-/// Whether a `loadmodule` names a module for JSON or search, without any setting for that module.
+/// Whether a `loadmodule` names a built-in module, without any setting for that module.
 fn is_built_in(directive: &Directive) -> bool {
-    let files = ["rejson.so", "librejson.so", "libjson.so", "redisearch.so", "libsearch.so"];
+    let files = [
+        "rejson.so",
+        "librejson.so",
+        "libjson.so",
+        "redisearch.so",
+        "libsearch.so",
+        "redisbloom.so",
+        "redistimeseries.so",
+    ];
     let path = directive.value().unwrap_or_default();
     path.rsplit('/').next().is_some_and(|file| files.contains(&file))
 }
