@@ -36,6 +36,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-search", &["flotilla-json", "flotilla-resp"]),
     ("flotilla-module", &[]),
     ("flotilla-filters", &["flotilla-module"]),
+    ("flotilla-sketches", &["flotilla-module"]),
+    ("flotilla-suggestions", &["flotilla-module"]),
     ("flotilla-rdb", &["flotilla-json", "flotilla-module", "flotilla-resp"]),
     (
         "flotilla-kv",
@@ -48,6 +50,8 @@ const EDGES: &[(&str, &[&str])] = &[
             "flotilla-rdb",
             "flotilla-resp",
             "flotilla-shard",
+            "flotilla-sketches",
+            "flotilla-suggestions",
         ],
     ),
     ("flotilla-access", &["flotilla-kv"]),
@@ -183,6 +187,8 @@ const PURE: &[&str] = &[
     "module",
     "filters",
     "search",
+    "sketches",
+    "suggestions",
     "rdb",
     "shard",
     "kv",
@@ -205,6 +211,7 @@ const PURE: &[&str] = &[
 /// these does IO, reads a clock or draws randomness.
 const PURE_DEPENDENCIES: &[&str] = &[
     "bitflags",
+    "caseless",
     "chrono",
     "ciborium-ll",
     "crc-fast",

@@ -204,14 +204,10 @@ fn flags_route_and_keys_agree() {
         let is_script = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
         // The node asks the shards of these keys, in words of its own.
         let goes_to_one_shard = matches!(spec.route, Route::Keyed | Route::Meta);
-        let is_shared = ["function|", "script|", "flotilla|versions", "ft."]
-            .map(|it| spec.name.starts_with(it));
-        assert_eq!(
-            spec.is_of_meta(),
-            goes_to_one_shard && is_shared.contains(&true),
-            "{}",
-            spec.name
-        );
+        let shared_prefixes = ["function|", "script|", "flotilla|versions"];
+        let is_shared = spec.family == command::Family::Search
+            || shared_prefixes.iter().any(|it| spec.name.starts_with(it));
+        assert_eq!(spec.is_of_meta(), goes_to_one_shard && is_shared, "{}", spec.name);
         let keyed = (goes_to_one_shard && !spec.is_of_meta()) || spec.name == "watch" || is_script;
         assert_eq!(spec.has_keys(), keyed, "{}", spec.name);
         assert_eq!(spec.has(Flag::Write), spec.is_write(), "{}", spec.name);

@@ -47,7 +47,75 @@ pub(crate) const MODULE_FAMILIES: &[ModuleFamily] = &[
         arguments: FILTER_ARGUMENTS,
         large_arguments: &[],
     },
+    ModuleFamily {
+        family: Family::CountMin,
+        creators: "cms.initbydim",
+        small_value: &["CMS.INITBYDIM @ 4 2", "CMS.INCRBY @ a 3"],
+        large_value: |bytes| vec![format!("CMS.INITBYDIM @ {} 4", bytes / 16)],
+        arguments: &[
+            ("width", &["4", "4", "4", "4", "1100"]),
+            ("depth", &["2"]),
+            ("error", &["0.5"]),
+            ("probability", &["0.25"]),
+            ("increment weight", &["1", "2", "3", "5"]),
+        ],
+        large_arguments: &[("width", &["1000000", "60000000"]), ("error", &["0.0000001"])],
+    },
+    ModuleFamily {
+        family: Family::TopK,
+        creators: "topk.reserve",
+        small_value: &["TOPK.RESERVE @ 2 2 2 0.9", "TOPK.ADD @ a b b"],
+        large_value: |bytes| vec![format!("TOPK.RESERVE @ {} {} 4 0.9", bytes / 200, bytes / 36)],
+        // The items collide in so few buckets, so random numbers decide.
+        arguments: &[
+            ("topk", &["1", "2", "20"]),
+            ("width depth", &["1", "2"]),
+            ("decay", &["0.5", "0.9"]),
+            ("item", &["a", "b", "c", "d", "a-longer-item"]),
+            ("increment", &["0", "1", "2", "9"]),
+        ],
+        large_arguments: &[("topk width", &["100000", "9000000"]), ("increment", &["100000"])],
+    },
+    ModuleFamily {
+        family: Family::TDigest,
+        creators: "tdigest.create",
+        small_value: &["TDIGEST.CREATE @ COMPRESSION 1", "TDIGEST.ADD @ 2 1 3"],
+        large_value: largest_digest,
+        arguments: &[
+            ("compression", &["1", "1", "5"]),
+            ("value", &["-1", "0", "0.1", "2", "2.5", "7", "1e9"]),
+            ("quantile low_cut_quantile", &["0", "0.1", "0.5"]),
+            ("high_cut_quantile", &["0.9", "1"]),
+        ],
+        large_arguments: &[("compression", &["100000"])],
+    },
+    ModuleFamily {
+        family: Family::Suggestion,
+        creators: "ft.sugadd",
+        small_value: &["FT.SUGADD @ ab 1", "FT.SUGADD @ Abc 2 PAYLOAD p"],
+        large_value: |bytes| {
+            let payload = "p".repeat(1_000);
+            (0..bytes / 1_050).map(|it| format!("FT.SUGADD @ a{it} 1 PAYLOAD {payload}")).collect()
+        },
+        arguments: &[
+            ("string", &["ab", "Abc", "abd", "b", "bb", "É"]),
+            ("prefix", &["a", "ab", "bb", "é"]),
+            ("max", &["1", "2", "9"]),
+        ],
+        large_arguments: &[("prefix", &["a", "a1"]), ("max", &["9000000"])],
+    },
 ];
+
+/// The requests for a t-digest with the highest compression, which holds 600,000 observations.
+fn largest_digest(bytes: usize) -> Vec<String> {
+    const BATCH: usize = 1_000;
+    let batches = (bytes / size_of::<f64>()).min(600_000) / BATCH;
+    let additions = (0..batches).map(|batch| {
+        let values: Vec<_> = (0..BATCH).map(|it| (it * batches + batch).to_string()).collect();
+        format!("TDIGEST.ADD @ {}", values.join(" "))
+    });
+    ["TDIGEST.CREATE @ COMPRESSION 100000".to_owned()].into_iter().chain(additions).collect()
+}
 
 /// The row of the family with this name, if the family is a module's.
 pub(crate) fn module_family(name: &str) -> Option<&'static ModuleFamily> {

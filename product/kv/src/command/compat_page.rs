@@ -85,8 +85,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Search",
         "[A search](search.md) covers all shards on both ports, and waits until its index is \
-         built. A transaction with a search can have only searches, and scripts refuse all `FT.` \
-         commands. A flush in a script leaves the indexes defined.",
+         built. A transaction with a search can have only searches, and scripts refuse all \
+         commands of indexes. A flush in a script leaves the indexes defined.",
     ),
     (
         "Errors of scripts",
@@ -150,8 +150,8 @@ const MISSING_OF_LATER_SERVERS: &str = "\
 
 /// The rows that follow the missing commands of search.
 const REFUSED_OPTIONS_OF_SEARCH: &str = "\
-| scripts | every `FT.*` command inside them |
-| transactions | searches beside other commands or after `WATCH`, and all other `FT.*` commands |
+| scripts | every command of indexes inside them |
+| transactions | searches beside other commands or after `WATCH`; other commands of indexes |
 | options of `FT.HYBRID` | `WITHCURSOR`, `EXPLAINSCORE`, parameters of a `SCORER` |
 | options of an index | `FILTER`, `TEMPORARY`, `SKIPINITIALSCAN` (also of `FT.ALTER`), \
 `LANGUAGE_FIELD`, `PAYLOAD_FIELD`, `NOOFFSETS`, `NOFIELDS`, `NOFREQS`, `INDEXALL` |

@@ -6,7 +6,6 @@
 /// Each missing feature, with its commands.
 pub(super) const MISSING_OF_SEARCH: &[(&str, &[&str])] = &[
     ("query plans", &["FT.EXPLAIN", "FT.EXPLAINCLI", "FT.PROFILE", "FT.DEBUG"]),
-    ("suggestions", &["FT.SUGADD", "FT.SUGDEL", "FT.SUGGET", "FT.SUGLEN"]),
     ("spell checks", &["FT.SPELLCHECK", "FT.DICTADD", "FT.DICTDEL", "FT.DICTDUMP"]),
     (
         "commands of version 1",

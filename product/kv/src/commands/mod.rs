@@ -49,6 +49,7 @@ mod bitmap;
 mod bloom;
 mod cluster;
 mod connection;
+mod count_min;
 mod cuckoo;
 mod feeds;
 mod filters;
@@ -65,7 +66,12 @@ mod scripting;
 pub(crate) mod search;
 mod server;
 mod set;
+#[cfg(test)]
+mod sketch_tests;
 mod sorted_set;
+mod suggestion;
+mod t_digest;
+mod top_k;
 
 use crate::args::Args;
 use crate::command::{
@@ -87,8 +93,12 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     json::table::COMMANDS,
     bloom::table::COMMANDS,
     cuckoo::table::COMMANDS,
+    count_min::table::COMMANDS,
+    top_k::table::COMMANDS,
+    t_digest::table::COMMANDS,
     generic::table::COMMANDS,
     search::table::COMMANDS,
+    suggestion::table::COMMANDS,
     transactions::COMMANDS,
     pubsub::COMMANDS,
     scripting::COMMANDS,

@@ -162,7 +162,7 @@ mod tests {
         let silent = writes.filter(|spec| matches!(spec.events, Events::None));
         assert_eq!(
             silent.map(|spec| spec.name).collect::<Vec<_>>(),
-            ["xack", "xcfgset", "xidmprecord", "xnack", "xsetstate"]
+            ["xack", "xcfgset", "xidmprecord", "xnack", "xsetstate", "ft.sugadd", "ft.sugdel"]
         );
     }
 

@@ -19,8 +19,14 @@ use super::serialize::VERSION;
 use super::{Element, Large, Sums, Value};
 
 /// All types.
-pub static MODULE_TYPES: &[&ModuleType] =
-    &[&flotilla_filters::BLOOM_TYPE, &flotilla_filters::CUCKOO_TYPE];
+pub static MODULE_TYPES: &[&ModuleType] = &[
+    &flotilla_filters::BLOOM_TYPE,
+    &flotilla_filters::CUCKOO_TYPE,
+    &flotilla_sketches::CountMin::TYPE,
+    &flotilla_sketches::TopK::TYPE,
+    &flotilla_sketches::TDigest::TYPE,
+    &flotilla_suggestions::Dictionary::TYPE,
+];
 
 /// Going through this many bytes of a value may cost as much as one element of a collection, since
 /// a type may have to decode them.

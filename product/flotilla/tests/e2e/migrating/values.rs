@@ -45,6 +45,42 @@ const MODULES: &[(&str, [&str; 4])] = &[
             "CF.DEBUG key;CF.MEXISTS key 1001 1002 2100 3000;FLOTILLA DIGEST key",
         ],
     ),
+    (
+        "CMSk-TYPE",
+        [
+            "CMS.INITBYDIM key 900 3",
+            "CMS.INCRBY key m# #",
+            "",
+            "CMS.QUERY key m1002 m2100;CMS.INFO key",
+        ],
+    ),
+    (
+        "TopK-TYPE",
+        [
+            "TOPK.RESERVE key 20 300 4 0.9",
+            "TOPK.INCRBY key m# #",
+            "",
+            "TOPK.LIST key WITHCOUNT;TOPK.COUNT key m1002 m2100;TOPK.INFO key",
+        ],
+    ),
+    (
+        "TDIS-TYPE",
+        [
+            "TDIGEST.CREATE key",
+            "TDIGEST.ADD key #.5",
+            "",
+            "TDIGEST.QUANTILE key 0 0.3 0.99;TDIGEST.REVRANK key 1003;TDIGEST.MAX key",
+        ],
+    ),
+    (
+        "trietype0",
+        [
+            "FT.SUGADD key École 0.1",
+            "FT.SUGADD key m# # PAYLOAD wide",
+            "FT.SUGDEL key m1002",
+            "FT.SUGGET key m100 WITHSCORES WITHPAYLOADS;FT.SUGGET key é;FT.SUGLEN key",
+        ],
+    ),
 ];
 
 fn sample(kind: &str) -> Sample {

@@ -438,7 +438,7 @@ fn wrong_uses_get_errors_that_name_the_cause() {
         ("FT.ALIASADD a none", "-Unknown index name"),
         ("FT.ALIASADD b a", "is an alias itself"),
         ("FT.CREATE a SCHEMA t TAG", "an alias has this name"),
-        ("ft.sugadd a b 1", "'FT.SUGADD': Flotilla's search has no suggestions"),
+        ("ft.dictadd a b", "'FT.DICTADD': Flotilla's search has no spell checks"),
         ("FT.CONFIG HELP on_timeout", "more work Value fail"),
         ("FT.CONFIG SET DEFAULT_DIALECT 1;FT.CONFIG SET DEFAULT_DIALECT 2", "+OK -ERR DEFAULT_"),
         ("MULTI;FT._LIST;EXEC", "outside MULTI and EXEC -EXECABORT"),
