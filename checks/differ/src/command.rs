@@ -10,7 +10,10 @@ const READS: &str = "FT.SEARCH FT.AGGREGATE FT.HYBRID FT.INFO FT.TAGVALS FT._LIS
     FT.CONFIG JSON.GET JSON.MGET JSON.TYPE JSON.RESP JSON.ARRLEN JSON.ARRINDEX JSON.OBJKEYS \
     JSON.OBJLEN JSON.STRLEN JSON.DEBUG EXISTS DBSIZE TYPE \
     BF.CARD BF.DEBUG BF.EXISTS BF.INFO BF.MEXISTS BF.SCANDUMP CF.COUNT CF.DEBUG CF.EXISTS CF.INFO \
-    CF.MEXISTS CF.SCANDUMP";
+    CF.MEXISTS CF.SCANDUMP \
+    CMS.QUERY CMS.INFO TOPK.QUERY TOPK.COUNT TOPK.LIST TOPK.INFO FT.SUGGET FT.SUGLEN \
+    TDIGEST.BYRANK TDIGEST.BYREVRANK TDIGEST.CDF TDIGEST.INFO TDIGEST.MAX TDIGEST.MIN \
+    TDIGEST.QUANTILE TDIGEST.RANK TDIGEST.REVRANK TDIGEST.TRIMMED_MEAN";
 
 /// The name and the arguments of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +74,11 @@ impl Command {
     /// Whether the command has this name, in any case.
     pub(crate) fn is(&self, name: &str) -> bool {
         self.args[0].eq_ignore_ascii_case(name.as_bytes())
+    }
+
+    /// Whether the command concerns the indexes of search. A dictionary of suggestions is a key.
+    pub(crate) fn is_of_indexes(&self) -> bool {
+        self.name().starts_with("FT.") && !self.name().starts_with("FT.SUG")
     }
 
     /// Whether the command may change data or definitions.

@@ -9,6 +9,8 @@ mod json;
 mod query;
 mod schema;
 mod search;
+mod sketches;
+mod suggestions;
 mod vectors;
 mod words;
 
@@ -43,6 +45,14 @@ pub enum Area {
     Hybrid,
     /// Bloom and cuckoo filters.
     Filters,
+    /// Count-min sketches.
+    Cms,
+    /// Top-k lists.
+    Topk,
+    /// T-digests.
+    Tdigest,
+    /// Dictionaries of suggestions.
+    Suggestions,
 }
 
 impl Area {
@@ -66,6 +76,10 @@ impl Area {
             Self::Vector => vectors::commands(random),
             Self::Hybrid => hybrid::commands(random),
             Self::Filters => filters::commands(random),
+            Self::Cms => sketches::count_min(random),
+            Self::Topk => sketches::top_k(random),
+            Self::Tdigest => sketches::t_digest(random),
+            Self::Suggestions => suggestions::commands(random),
         };
         let first = commands[0].clone();
         commands.retain(|command| !avoided::is_avoided(command, &first));

@@ -13,6 +13,7 @@ mod json;
 mod matches;
 mod query;
 mod search;
+mod sketches;
 mod stages;
 mod vectors;
 
@@ -99,15 +100,21 @@ static TABLES: &[Table] = &[
         covers: |command| command.name().starts_with("JSON."),
         rules: json::RULES,
     },
-    // Disputed rows leave before the other rows are compared.
     Table {
-        title: "Matches of queries",
-        covers: |command| command.name().starts_with("FT."),
-        rules: matches::RULES,
+        title: "Replies of t-digests",
+        covers: |command| command.name().starts_with("TDIGEST."),
+        rules: sketches::DIGEST_RULES,
     },
     Table {
+        title: "Replies of suggestions",
+        covers: |command| command.is("FT.SUGGET"),
+        rules: sketches::SUGGESTION_RULES,
+    },
+    // Disputed rows leave before the other rows are compared.
+    Table { title: "Matches of queries", covers: Command::is_of_indexes, rules: matches::RULES },
+    Table {
         title: "Replies of indexes and searches",
-        covers: |command| command.name().starts_with("FT.") || command.is("DBSIZE"),
+        covers: |command| command.is_of_indexes() || command.is("DBSIZE"),
         rules: search::RULES,
     },
     Table {
@@ -128,12 +135,12 @@ static TABLES: &[Table] = &[
     // Distances are compared row by row, so the rules for the order of rows come first.
     Table {
         title: "Replies of vector queries",
-        covers: |command| command.name().starts_with("FT."),
+        covers: Command::is_of_indexes,
         rules: vectors::RULES,
     },
     Table {
         title: "Replies about indexes and settings",
-        covers: |command| command.name().starts_with("FT."),
+        covers: Command::is_of_indexes,
         rules: info::RULES,
     },
 ];
