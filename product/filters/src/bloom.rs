@@ -42,7 +42,7 @@ pub struct BloomOptions {
     pub error_rate: f64,
     /// The number of items that the first stage takes.
     pub capacity: u64,
-    /// The ratio of the capacities of two consecutive stages.
+    /// The ratio of the capacities of two consecutive stages. 0 makes the filter fixed.
     pub expansion: u32,
     /// Whether the filter refuses further items instead of growing.
     pub is_fixed: bool,
@@ -92,6 +92,7 @@ impl Bloom {
     /// Plans an empty filter.
     pub fn plan(options: BloomOptions) -> Result<Planned<Self>, TooLarge> {
         let BloomOptions { error_rate, capacity, expansion, is_fixed } = options;
+        let is_fixed = is_fixed || expansion == 0;
         let flags = HAS_EXACT_SIZES | HAS_WIDE_HASHES | if is_fixed { IS_FIXED } else { 0 };
         let mut filter = Self::without_stages(0, flags, expansion);
         let error_rate = if is_fixed { error_rate } else { error_rate * TIGHTENING };

@@ -31,6 +31,9 @@ const FINGERPRINT_FACTOR: u64 = 0x5bd1_e995;
 /// A deletion compacts the filter once the deletions exceed this share of the items.
 const DELETED_SHARE_MAX: f64 = 0.1;
 
+/// A deletion omits a compaction that may read more places, since it would take many seconds.
+const COMPACTION_PROBES_MAX: usize = 400_000_000;
+
 /// The parameters of a filter.
 #[derive(Clone, Copy, Debug)]
 pub struct CuckooOptions {
@@ -178,10 +181,11 @@ impl Cuckoo {
     /// Whether a successful [`Cuckoo::delete`] would compact the filter.
     pub fn next_deletion_compacts(&self) -> bool {
         let deletions = self.deletions.wrapping_add(1) as f64;
-        self.tables.len() > 1 && deletions > self.items.wrapping_sub(1) as f64 * DELETED_SHARE_MAX
+        let is_due = deletions > self.items.wrapping_sub(1) as f64 * DELETED_SHARE_MAX;
+        is_due && (1..=COMPACTION_PROBES_MAX).contains(&self.compaction_probes())
     }
 
-    /// The most places that a compaction reads.
+    /// The most places that a compaction reads; 0 for a filter with one table.
     pub fn compaction_probes(&self) -> usize {
         let movable: usize = self.tables[1..].iter().map(|table| table.slots.len()).sum();
         movable.saturating_mul(self.probes_per_item())

@@ -6,6 +6,7 @@
 
 mod aggregate;
 mod expressions;
+mod filters;
 mod general;
 mod highlights;
 mod info;
@@ -99,6 +100,11 @@ static TABLES: &[Table] = &[
         title: "JSON replies",
         covers: |command| command.name().starts_with("JSON."),
         rules: json::RULES,
+    },
+    Table {
+        title: "Replies of Bloom filters",
+        covers: |command| command.name().starts_with("BF."),
+        rules: filters::RULES,
     },
     Table {
         title: "Replies of t-digests",

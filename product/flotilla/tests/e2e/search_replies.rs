@@ -8,8 +8,11 @@ use crate::support::Cluster;
 
 /// The fixtures, each with the number of commands that must be compared. Listed differences excuse
 /// some commands and end some cases.
-const FIXTURES: &[(&str, usize)] =
-    &[("replies-of-redis.gz", 2500), ("replies-of-sketches.gz", 1300)];
+const FIXTURES: &[(&str, usize)] = &[
+    ("replies-of-redis.gz", 2500),
+    ("replies-of-sketches.gz", 1300),
+    ("replies-of-filters.gz", 1500),
+];
 
 #[test]
 fn one_shard_gives_the_replies_of_redis() {

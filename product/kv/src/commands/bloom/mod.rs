@@ -40,7 +40,7 @@ fn reserve_filter(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
     let mut options = BloomOptions { error_rate, capacity, is_fixed, ..BloomOptions::default() };
     if let Some(position) = position_of(call.args, 4, "expansion") {
         let text = call.args.get(position + 1).ok_or(Failure::Text(b"ERR no expansion"))?;
-        if is_fixed {
+        if is_fixed && text != b"0" {
             return Err(Failure::Text(b"Nonscaling filters cannot expand"));
         }
         let expansion = integer_or(text, Failure::Text(b"ERR bad expansion"))?;
@@ -261,5 +261,5 @@ fn positive(number: i64) -> Option<u64> {
 
 /// A valid expansion. No filter can grow by more than the largest one.
 fn expansion_of(number: i64) -> Option<u32> {
-    positive(number).map(|expansion| expansion.try_into().unwrap_or(u32::MAX))
+    u64::try_from(number).ok().map(|expansion| expansion.try_into().unwrap_or(u32::MAX))
 }

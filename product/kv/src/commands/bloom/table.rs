@@ -11,7 +11,7 @@ use crate::level::Gate;
 const READ_FILTER: Spec = Spec {
     family: Family::Bloom,
     level: Gate::ModuleTypes.level(),
-    categories: &[Category::Read, Category::Bloom, Category::Fast],
+    categories: &[Category::Read, Category::Bloom, Category::Slow],
     since: "1.0.0",
     has_long_reply: Some(|_| false),
     ..READ
@@ -44,6 +44,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "bf.card",
         summary: "Returns the number of items that a Bloom filter has taken as new.",
         since: "2.4.4",
+        categories: &[Category::Read, Category::Bloom, Category::Fast],
         run: Run::Read(bloom::card),
         ..READ_FILTER
     },
@@ -65,6 +66,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -2,
         syntax: "key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]",
         replies_by_protocol: true,
+        categories: &[Category::Read, Category::Bloom, Category::Fast],
         run: Run::Read(bloom::info),
         ..READ_FILTER
     },
@@ -109,6 +111,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key error_rate capacity [EXPANSION expansion] [NONSCALING]",
         complexity: SIZE,
         difference: "A table has [at most 512 MiB](filters-and-series.md#filters).",
+        categories: &[Category::Write, Category::Bloom, Category::Fast],
         run: Run::Write(bloom::reserve_filter),
         ..GROW_FILTER
     },
@@ -119,7 +122,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key iterator",
         complexity: SIZE,
         has_long_reply: None,
-        categories: &[Category::Read, Category::Bloom, Category::Slow],
         run: Run::Read(bloom::scandump),
         ..READ_FILTER
     },

@@ -13,10 +13,7 @@ use super::filters::{
     write_cursor,
 };
 use crate::args::{Args, ArgsIter};
-use crate::execute::{
-    Failure, Lookup, ReadCall, WriteCall, check_lowered_limit, record_work, replicated_work_max,
-    reserve,
-};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, replicated_work_max, reserve};
 use crate::parse::parse_i64;
 
 const INVALID_POSITION: Failure = Failure::Text(b"Invalid position");
@@ -215,7 +212,7 @@ fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let is_deleted = edit_existing(call, b"Not found", |filter| {
         check_probes(filter.probes_per_item())?;
         if filter.next_deletion_compacts() && filter.contains(item) {
-            reserve_compaction(filter)?;
+            check_probes(filter.compaction_probes())?;
         }
         Ok(filter.delete(item))
     })?;
@@ -226,20 +223,11 @@ fn del(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
 /// `CF.COMPACT key`
 fn compact(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     edit_existing(call, b"Cuckoo filter was not found", |filter| {
-        reserve_compaction(filter)?;
+        check_probes(filter.compaction_probes())?;
         filter.compact();
         Ok(())
     })?;
     encode::ok(out);
-    Ok(())
-}
-
-/// Reserves the work of a compaction. No limit on a command refuses that work, since the client
-/// can't ask for less.
-fn reserve_compaction(filter: &Cuckoo) -> Result<(), Failure> {
-    let elements = elements_of(filter.compaction_probes());
-    check_lowered_limit(elements)?;
-    record_work(elements);
     Ok(())
 }
 

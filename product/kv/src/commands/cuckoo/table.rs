@@ -11,7 +11,7 @@ use crate::level::Gate;
 const READ_FILTER: Spec = Spec {
     family: Family::Cuckoo,
     level: Gate::ModuleTypes.level(),
-    categories: &[Category::Read, Category::Cuckoo, Category::Fast],
+    categories: &[Category::Read, Category::Cuckoo, Category::Slow],
     since: "1.0.0",
     has_long_reply: Some(|_| false),
     ..READ
@@ -53,7 +53,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         flag_list: &[Flag::Write],
         syntax: "key",
         complexity: SIZE,
-        difference: "Counts as a write, since it changes the filter.",
+        difference: "Counts as a write, since it changes the filter. Fails where `CF.DEL` does \
+            not compact.",
         run: Run::Write(cuckoo::compact),
         ..GROW_FILTER
     },
@@ -73,6 +74,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "cf.del",
         summary: "Removes one copy of an item from a cuckoo filter.",
         flag_list: &[Flag::Write, Flag::Fast],
+        difference: "Does not compact a filter whose further tables are very large: from 100 MB \
+            with two tables, and from 6 MB with 32.",
         run: Run::Write(cuckoo::del),
         ..GROW_FILTER
     },
@@ -85,6 +88,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "cf.info",
         summary: "Returns the size, counts and options of a cuckoo filter.",
+        categories: &[Category::Read, Category::Cuckoo, Category::Fast],
         run: Run::Read(cuckoo::info),
         ..READ_FILTER
     },
@@ -131,6 +135,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
             [EXPANSION expansion]",
         complexity: SIZE,
         difference: "A table has [at most 512 MiB](filters-and-series.md#filters).",
+        categories: &[Category::Write, Category::Cuckoo, Category::Fast],
         run: Run::Write(cuckoo::reserve_filter),
         ..GROW_FILTER
     },
@@ -141,7 +146,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key iterator",
         complexity: SIZE,
         has_long_reply: None,
-        categories: &[Category::Read, Category::Cuckoo, Category::Slow],
         difference: "An iterator within a chunk gives only the rest of that chunk.",
         run: Run::Read(cuckoo::scandump),
         ..READ_FILTER
