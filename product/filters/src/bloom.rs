@@ -35,6 +35,9 @@ const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
 /// The ratio of the error rates of two consecutive stages.
 const TIGHTENING: f64 = 0.5;
 
+/// An addition allocates nothing for so many bits, which suffice for an error rate of 10^-9.
+const HASHES_INLINE: usize = 32;
+
 /// The parameters of a new filter.
 #[derive(Clone, Copy, Debug)]
 pub struct BloomOptions {
@@ -88,6 +91,13 @@ pub struct Stage {
 /// The two hashes of an item.
 type Hashes = [u64; 2];
 
+/// A bit of a table: the offset of its word of 8 bytes, and its mask in that word.
+#[derive(Clone, Copy)]
+struct Bit {
+    offset: usize,
+    mask: u64,
+}
+
 impl Bloom {
     /// Plans an empty filter.
     pub fn plan(options: BloomOptions) -> Result<Planned<Self>, TooLarge> {
@@ -107,20 +117,24 @@ impl Bloom {
     /// Adds an item, and returns whether it is new. Fails if the filter is full and can't grow.
     pub fn add(&mut self, item: &[u8]) -> Result<bool, TooLarge> {
         let hashes = self.hashes_of(item);
-        if self.has(hashes) {
+        let (last, older) = self.stages.split_last().expect("a filter has a stage");
+        // Each bit costs a division, so the list serves both the test and the write.
+        let mut bits: SmallVec<Bit, HASHES_INLINE> = last.bits_of(hashes).collect();
+        for bit in &bits {
+            last.table.prefetch(&self.pieces, bit.offset);
+        }
+        if bits.iter().all(|bit| self.is_set(last, *bit)) || self.has(older, hashes) {
             return Ok(false);
         }
         if self.room() == 0 {
             let stage = self.plan_next_stage()?;
             Array::push_zeros(&mut self.pieces, stage.table.len());
+            bits = stage.bits_of(hashes).collect();
             self.stages.push(stage);
         }
         let stage = self.stages.last_mut().expect("a filter has a stage");
-        for (offset, mask) in stage.bits_of(hashes) {
-            let [byte] = stage.table.read(&self.pieces, offset);
-            if byte & mask == 0 {
-                stage.table.write(&mut self.pieces, offset, &[byte | mask]);
-            }
+        for Bit { offset, mask } in bits {
+            stage.table.update(&mut self.pieces, offset, |word| word | mask);
         }
         stage.items += 1;
         self.items = self.items.wrapping_add(1);
@@ -179,13 +193,14 @@ impl Bloom {
         [first, murmur64a(item, first)]
     }
 
-    fn has(&self, hashes: Hashes) -> bool {
+    /// Whether one of these stages has all bits of an item.
+    fn has(&self, stages: &[Stage], hashes: Hashes) -> bool {
         // The last stage is the largest, and so has most items.
-        self.stages.iter().rev().any(|stage| {
-            let is_set =
-                |(offset, mask)| stage.table.read::<1>(&self.pieces, offset)[0] & mask != 0;
-            stage.bits_of(hashes).all(is_set)
-        })
+        stages.iter().rev().any(|stage| stage.bits_of(hashes).all(|bit| self.is_set(stage, bit)))
+    }
+
+    fn is_set(&self, stage: &Stage, bit: Bit) -> bool {
+        u64::from_le_bytes(stage.table.read(&self.pieces, bit.offset)) & bit.mask != 0
     }
 
     fn plan_next_stage(&self) -> Result<Stage, TooLarge> {
@@ -230,7 +245,7 @@ impl Bloom {
 
 impl Filter for Bloom {
     fn contains(&self, item: &[u8]) -> bool {
-        self.has(self.hashes_of(item))
+        self.has(&self.stages, self.hashes_of(item))
     }
 
     fn probes_per_item(&self) -> usize {
@@ -247,12 +262,12 @@ impl Filter for Bloom {
 }
 
 impl Stage {
-    /// An item's bits, each as the offset of its byte and its mask.
-    fn bits_of(&self, [first, step]: Hashes) -> impl Iterator<Item = (usize, u8)> + use<> {
+    /// An item's bits.
+    fn bits_of(&self, [first, step]: Hashes) -> impl Iterator<Item = Bit> + use<> {
         let used_bits = self.used_bits();
         (0..u64::from(self.hashes)).map(move |number| {
             let bit = first.wrapping_add(number.wrapping_mul(step)) % used_bits;
-            ((bit / 8) as usize, 1 << (bit % 8))
+            Bit { offset: (bit / 64 * 8) as usize, mask: 1 << (bit % 64) }
         })
     }
 

@@ -116,7 +116,7 @@ fn replayed(script: &str) -> String {
             shard.state.set_level(level.parse().expect("a level"));
             shard.logs_reads = true;
             given.push(line.to_owned());
-        } else if line.is_empty() || line.starts_with('#') {
+        } else if line.is_empty() || line.starts_with("# ") {
             given.push(line.to_owned());
         }
     }

@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use crate::digest::WORD_BYTES;
 use crate::pieces::PIECE_OVERHEAD_BYTES;
 use crate::{ItemWriter, Piece, Pieces};
 
@@ -113,6 +114,24 @@ impl Array {
         }
     }
 
+    /// Changes the little-endian word of 8 bytes at an offset, which 8 must divide. This is several
+    /// times as fast as [`Array::write`].
+    #[inline]
+    pub fn update(self, pieces: &mut Pieces, offset: usize, change: impl FnOnce(u64) -> u64) {
+        assert!(offset < self.len && offset.is_multiple_of(WORD_BYTES), "the word exists");
+        let word = offset % PIECE_BYTES / WORD_BYTES;
+        pieces.update(self.first_piece + offset / PIECE_BYTES, word, change);
+    }
+
+    /// Begins to load the memory that a write at this offset needs. The processor overlaps the
+    /// cache misses of several such calls, which it can't do for the writes themselves.
+    #[inline]
+    pub fn prefetch(self, pieces: &Pieces, offset: usize) {
+        let bytes = pieces.at(self.first_piece + offset / PIECE_BYTES).bytes();
+        // The piece's reference count lies before its first byte.
+        std::hint::black_box(bytes[0] ^ bytes[offset % PIECE_BYTES]);
+    }
+
     /// Saves the array's piece at this position. Together, the pieces form one string.
     pub fn save_piece(self, pieces: &Pieces, position: usize, items: &mut dyn ItemWriter) {
         if position == self.first_piece {
@@ -138,6 +157,9 @@ mod tests {
         array.write(&mut written, PIECE_BYTES - 2, &bytes[PIECE_BYTES - 2..]);
         assert_eq!(array.parts(&written, 1..bytes.len()).collect::<Vec<_>>().concat(), bytes[1..]);
         assert_eq!(array.read(&written, PIECE_BYTES - 4), [0, 0, 9, 9]);
+
+        array.update(&mut written, PIECE_BYTES - 8, |word| word | 5);
+        bytes[PIECE_BYTES - 8] = 5;
 
         let mut built = Pieces::default();
         Array::push(&mut built, &[0; 3]);

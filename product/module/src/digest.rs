@@ -23,22 +23,24 @@ pub(crate) fn chain(hash: u64, word: u64) -> u64 {
 /// word of zeros adds nothing.
 #[inline]
 pub(crate) fn of_words(tag: u64, first: usize, bytes: &[u8]) -> u64 {
-    let seed = chain(0, tag);
-    let term = |number: usize, word: u64| {
-        let factor = seed.wrapping_add((number as u64).wrapping_mul(STEP)) | 1;
-        scramble(word.wrapping_mul(factor))
-    };
     let (words, rest) = bytes.as_chunks::<WORD_BYTES>();
-    let mut sum = term(first + words.len(), short_word(rest));
+    let mut sum = of_word(tag, first + words.len(), short_word(rest));
     for (number, word) in (first..).zip(words) {
-        sum = sum.wrapping_add(term(number, u64::from_le_bytes(*word)));
+        sum = sum.wrapping_add(of_word(tag, number, u64::from_le_bytes(*word)));
     }
     sum
 }
 
+/// The term of the word with this number in a piece with this tag.
+#[inline]
+pub(crate) fn of_word(tag: u64, number: usize, word: u64) -> u64 {
+    let factor = chain(0, tag).wrapping_add((number as u64).wrapping_mul(STEP)) | 1;
+    scramble(word.wrapping_mul(factor))
+}
+
 /// Up to 8 bytes as a little-endian word.
 #[inline]
-pub(crate) fn short_word(bytes: &[u8]) -> u64 {
+fn short_word(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte))
 }
 

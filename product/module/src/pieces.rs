@@ -18,10 +18,10 @@ use smallvec::SmallVec;
 // Without weak references, the check before a write is a load instead of a locked instruction.
 use triomphe::Arc;
 
-use crate::digest::{WORD_BYTES, chain, of_words};
+use crate::digest::{WORD_BYTES, chain, of_word, of_words};
 
 /// The most pieces of a leaf. Tests use small leaves to get many.
-const LEAF_PIECES_MAX: usize = if cfg!(test) { 4 } else { 128 };
+const LEAF_PIECES_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
 /// The memory of a piece beside its bytes: its reference count, and its place in a leaf.
 pub(crate) const PIECE_OVERHEAD_BYTES: usize = 32;
@@ -58,7 +58,7 @@ impl Pieces {
     /// Replaces the piece at `index`.
     pub fn replace(&mut self, index: usize, piece: Piece) {
         self.count_in(&piece);
-        let old = std::mem::replace(self.piece_mut(index), piece);
+        let old = std::mem::replace(Self::piece_mut(&mut self.leaves, index), piece);
         self.count_out(&old);
     }
 
@@ -66,7 +66,9 @@ impl Pieces {
     /// pieces, for one leaf, and for the vector of leaves.
     pub fn splice(&mut self, range: Range<usize>, new: Vec<Piece>) {
         assert!(range.start <= range.end && range.end <= self.len(), "the pieces exist");
-        new.iter().for_each(|piece| self.count_in(piece));
+        for piece in &new {
+            self.count_in(piece);
+        }
         let leaves = self.leaves_around(&range);
         let start = self.leaves.get(leaves.start).map_or(0, |leaf| leaf.start);
 
@@ -97,21 +99,26 @@ impl Pieces {
     /// clone shares the piece.
     #[inline]
     pub fn write(&mut self, index: usize, offset: usize, patch: &[u8]) {
-        let piece = self.piece_mut(index);
-        let mut copied_bytes = 0;
-        if !piece.bytes.is_unique() {
-            piece.bytes = Arc::from(&piece.bytes[..]);
-            copied_bytes = piece.bytes.len();
-        }
-        let bytes = Arc::get_mut(&mut piece.bytes).expect("the piece is not shared");
+        let (tag, bytes) = self.bytes_mut(index);
         let end = offset + patch.len();
         let first_word = offset / WORD_BYTES;
         let words = first_word * WORD_BYTES..end.next_multiple_of(WORD_BYTES).min(bytes.len());
-        let before = of_words(piece.tag, first_word, &bytes[words.clone()]);
+        let before = of_words(tag, first_word, &bytes[words.clone()]);
         bytes[offset..end].copy_from_slice(patch);
-        let after = of_words(piece.tag, first_word, &bytes[words]);
+        let after = of_words(tag, first_word, &bytes[words]);
         self.digest = self.digest.wrapping_sub(before).wrapping_add(after);
-        self.unshared_bytes += copied_bytes;
+    }
+
+    /// Changes the whole word with this number in the piece at `index`.
+    #[inline]
+    pub(crate) fn update(&mut self, index: usize, number: usize, change: impl FnOnce(u64) -> u64) {
+        let (tag, bytes) = self.bytes_mut(index);
+        let word = &mut bytes.as_chunks_mut().0[number];
+        let old = u64::from_le_bytes(*word);
+        let new = change(old);
+        *word = new.to_le_bytes();
+        let difference = of_word(tag, number, new).wrapping_sub(of_word(tag, number, old));
+        self.digest = self.digest.wrapping_add(difference);
     }
 
     /// Returns and resets the bytes that changes have left to clones alone.
@@ -140,7 +147,7 @@ impl Pieces {
     /// The piece at `index`. Panics if there is none.
     #[inline]
     pub fn at(&self, index: usize) -> &Piece {
-        let leaf = &self.leaves[self.leaf_of(index)];
+        let leaf = &self.leaves[Self::leaf_of(&self.leaves, index)];
         &leaf.pieces[index - leaf.start]
     }
 
@@ -166,11 +173,21 @@ impl Pieces {
         self.digest
     }
 
+    /// The tag and the bytes of the piece at `index`, which are first copied if a clone has them.
+    #[inline]
+    fn bytes_mut(&mut self, index: usize) -> (u64, &mut [u8]) {
+        let piece = Self::piece_mut(&mut self.leaves, index);
+        if !piece.bytes.is_unique() {
+            piece.bytes = Arc::from(&piece.bytes[..]);
+            self.unshared_bytes += piece.bytes.len();
+        }
+        (piece.tag, Arc::get_mut(&mut piece.bytes).expect("the piece is not shared"))
+    }
+
     /// The piece at `index`, in a leaf that no clone shares.
     #[inline]
-    fn piece_mut(&mut self, index: usize) -> &mut Piece {
-        let number = self.leaf_of(index);
-        let leaf = &mut self.leaves[number];
+    fn piece_mut(leaves: &mut [Leaf], index: usize) -> &mut Piece {
+        let leaf = &mut leaves[Self::leaf_of(leaves, index)];
         if !leaf.pieces.is_unique() {
             leaf.pieces = leaf.pieces.to_vec().into();
         }
@@ -179,21 +196,21 @@ impl Pieces {
 
     /// The number of the leaf that has the piece at `index`.
     #[inline]
-    fn leaf_of(&self, index: usize) -> usize {
+    fn leaf_of(leaves: &[Leaf], index: usize) -> usize {
         // No earlier leaf can have the piece, and this one has it if all earlier ones are full.
         let first = index / LEAF_PIECES_MAX;
         let has_ended = |leaf: &Leaf| leaf.start + leaf.pieces.len() <= index;
-        if !has_ended(&self.leaves[first]) {
+        if !has_ended(&leaves[first]) {
             return first;
         }
-        first + self.leaves[first..].partition_point(has_ended)
+        first + leaves[first..].partition_point(has_ended)
     }
 
     /// The leaves that a splice of this range rebuilds.
     fn leaves_around(&self, range: &Range<usize>) -> Range<usize> {
         let Some(last_index) = self.len().checked_sub(1) else { return 0..0 };
-        let first = self.leaf_of(range.start.min(last_index));
-        let last = self.leaf_of(range.end.min(last_index));
+        let first = Self::leaf_of(&self.leaves, range.start.min(last_index));
+        let last = Self::leaf_of(&self.leaves, range.end.min(last_index));
         first..last + 1
     }
 
@@ -247,7 +264,9 @@ mod tests {
 
     fn built(model: &[(u64, Vec<u8>)]) -> Pieces {
         let mut pieces = Pieces::default();
-        model.iter().for_each(|(tag, bytes)| pieces.push(Piece::new(*tag, bytes)));
+        for (tag, bytes) in model {
+            pieces.push(Piece::new(*tag, bytes));
+        }
         pieces
     }
 

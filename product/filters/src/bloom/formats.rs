@@ -55,7 +55,8 @@ impl Bloom {
     /// The filter, if all its operations are safe and take bounded time.
     fn checked(self) -> Result<Self, Invalid> {
         let is_usable = |stage: &Stage| {
-            (1..=stage.table.len() as u64 * 8).contains(&stage.used_bits())
+            stage.table.len().is_multiple_of(size_of::<u64>())
+                && (1..=stage.table.len() as u64 * 8).contains(&stage.used_bits())
                 // An item has one hash for each halving of the error rate.
                 && (1..=TABLES_MAX).contains(&(stage.hashes as usize))
                 && stage.error_rate > 0.0
@@ -129,6 +130,15 @@ impl ModuleValue for Bloom {
     fn emit_commands(&self, key: &[u8], emit: &mut dyn FnMut(&[&[u8]])) -> bool {
         emit_chunks(self, b"BF.LOADCHUNK", key, emit);
         true
+    }
+
+    /// Omits the bits per item. No operation reads them, and Redis may round them otherwise.
+    fn contents_digest(&self) -> u64 {
+        let mut filter = self.clone();
+        for stage in &mut filter.stages {
+            stage.bits_per_item = 0.0;
+        }
+        (&filter as &dyn ModuleValue).bytes_and_digest().1
     }
 }
 

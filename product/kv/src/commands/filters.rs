@@ -1,7 +1,7 @@
 //! The steps that the commands of Bloom filters (`bloom`) and cuckoo filters (`cuckoo`) share.
 //!
-//! The crate `flotilla-filters` has the filters themselves. The error texts are those of RedisBloom,
-//! with or without their `ERR`. As there, no write of a filter has a keyspace event.
+//! The crate `flotilla-filters` has the filters themselves. The error texts are those of
+//! RedisBloom, with or without their `ERR`. As there, no write of a filter has a keyspace event.
 
 use flotilla_filters::{CHUNK_BYTES, Filter, Planned, TooLarge, chunk_at};
 use flotilla_resp::encode;
