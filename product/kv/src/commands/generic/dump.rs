@@ -152,12 +152,13 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     // A quiet command (`args.rs`) carries a value of another shard. That shard may have committed
     // already, while this entry's leader had yet to learn of the feature level. So such a
     // value is accepted at any level.
-    if call.args.is_quiet() {
+    let is_carried = call.args.is_quiet();
+    if is_carried {
         payload = payload.with_json();
     } else if Gate::Json.is_open(call.level()) {
         payload = payload.with_json_within(json_bytes_max());
     }
-    if call.args.is_quiet() || Gate::ModuleTypes.is_open(call.level()) {
+    if is_carried || Gate::ModuleTypes.is_open(call.level()) {
         payload = payload.with_modules(MODULE_TYPES);
     }
     let content = Content::read(payload)?;
