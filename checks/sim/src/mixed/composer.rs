@@ -102,7 +102,7 @@ pub(crate) struct Theme {
     /// Nearly all calls use only the first so many keys.
     used_keys: usize,
     /// A command that stands here several times is drawn more often.
-    commands: Vec<&'static Entry>,
+    pub(super) commands: Vec<&'static Entry>,
     foci: Foci,
 }
 

@@ -190,19 +190,28 @@ mod tests {
     /// A command whose arguments are always invalid is not tested by being sent.
     #[test]
     fn every_command_on_keys_succeeds_now_and_then() {
-        let (mut composer, mut succeeded) = (Composer::new(1, all_features(), 0), BTreeSet::new());
-        for number in 0..400 {
+        let mut composer = Composer::new(1, all_features(), 0);
+        let specs = DRAWN.iter().map(|entry| entry.spec).filter(|spec| spec.has_keys());
+        let mut pending: BTreeSet<_> = specs.map(|spec| spec.name).collect();
+        let mut themes_left = 400;
+        for number in 0..4_000 {
+            if themes_left == 0 || pending.is_empty() {
+                break;
+            }
             let theme: Theme = composer.theme(Keys::new(number, true), FEATURE_LEVEL);
+            // Few themes have the type of a module, so the others must not use up the tries.
+            if !theme.commands.iter().any(|entry| pending.contains(entry.spec.name)) {
+                continue;
+            }
+            themes_left -= 1;
             let mut model = Model::new(theme.keys.clone());
             for _ in 0..60 {
                 let step = composer.step(&theme, Spec::has_keys);
                 if model.execute(&step.args).as_error().is_none() {
-                    succeeded.insert(step.spec.name);
+                    pending.remove(step.spec.name);
                 }
             }
         }
-        let failed = DRAWN.iter().map(|entry| entry.spec).filter(|spec| spec.has_keys());
-        let failed: Vec<_> = failed.filter(|spec| !succeeded.contains(spec.name)).collect();
-        assert_eq!(failed.iter().map(|spec| spec.name).collect::<Vec<_>>(), [""; 0]);
+        assert_eq!(pending, BTreeSet::new());
     }
 }
