@@ -38,6 +38,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-filters", &["flotilla-module"]),
     ("flotilla-sketches", &["flotilla-module"]),
     ("flotilla-suggestions", &["flotilla-module"]),
+    ("flotilla-series", &["flotilla-module", "flotilla-resp"]),
     ("flotilla-rdb", &["flotilla-json", "flotilla-module", "flotilla-resp"]),
     (
         "flotilla-kv",
@@ -49,6 +50,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "flotilla-module",
             "flotilla-rdb",
             "flotilla-resp",
+            "flotilla-series",
             "flotilla-shard",
             "flotilla-sketches",
             "flotilla-suggestions",
@@ -189,6 +191,7 @@ const PURE: &[&str] = &[
     "search",
     "sketches",
     "suggestions",
+    "series",
     "rdb",
     "shard",
     "kv",

@@ -39,6 +39,7 @@ mod effect;
 mod events;
 mod flags;
 mod keys;
+mod links;
 mod local;
 mod missing_search;
 mod passwords;
@@ -65,6 +66,8 @@ pub(crate) use events::{Event, Events};
 pub(crate) use flags::KeyFlag;
 pub use flags::{Category, Family, Flag};
 pub use keys::KeysError;
+pub(crate) use links::Links;
+pub use links::NEEDS_LINKS;
 pub use local::{
     AclVerb, ClientVerb, ClusterVerb, CommandVerb, ConfigVerb, DebugVerb, FlotillaVerb,
     HotKeysVerb, LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
@@ -160,6 +163,8 @@ pub struct Spec {
     pub(crate) events: Events,
     /// The way to find a write's effects: the plain commands that repeat it on another server.
     pub(crate) effect: Effect,
+    /// The command's use of the keys that its values name.
+    pub(crate) links: Links,
     /// Whether the reply to these arguments can be as long as a value. Without this function, that
     /// holds for reads and for pops.
     pub(crate) has_long_reply: Option<fn(Args<'_>) -> bool>,

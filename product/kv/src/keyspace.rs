@@ -37,6 +37,7 @@ mod feeds;
 mod free_queue;
 mod item;
 mod key_facts;
+mod label_index;
 mod moving;
 mod observers;
 mod prefetch;
@@ -118,6 +119,8 @@ pub struct Keyspace {
     /// Totals of the databases above 0, by table number.
     others: Vec<Totals>,
     totals: Totals,
+    /// Finds time series by their labels.
+    label_index: label_index::LabelIndex,
     /// Removed values, which later calls of `free` deallocate in bounded steps.
     free_queue: FreeQueue,
     /// The old values that a running snapshot has yet to write.
@@ -239,6 +242,7 @@ impl Keyspace {
             databases: std::array::from_fn(|database| database as u8),
             others: Vec::new(),
             totals: Totals::default(),
+            label_index: label_index::LabelIndex::default(),
             free_queue: FreeQueue::default(),
             snapshot_view: None,
             observers: None,
@@ -400,6 +404,9 @@ impl Keyspace {
 
     /// Sets a key to a collection that is a tree.
     fn set_large(&mut self, at: TableId, key: &[u8], large: Large, expires_at_ms: Option<u64>) {
+        if let Some(series) = module_of(Value::Large(&large)).and_then(|it| it.downcast()) {
+            self.index_labels(key, series);
+        }
         let hash = self.hasher.hash(key);
         let expires_at_ms = nonzero_expiry(expires_at_ms);
         let item = Item::tree(key, large, expires_at_ms);
@@ -602,6 +609,7 @@ impl Keyspace {
     /// Frees about `at_most` removed keys; returns whether all are freed.
     #[inline]
     pub fn free(&mut self, at_most: usize) -> bool {
+        self.shrink_label_index(at_most);
         !self.has_garbage() || self.free_queue.free(at_most)
     }
 

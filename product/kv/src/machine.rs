@@ -41,6 +41,7 @@ mod growth;
 mod history;
 mod home;
 mod key_facts;
+mod links;
 mod locks;
 mod metered;
 pub(crate) mod moves;

@@ -220,9 +220,10 @@ fn flags_route_and_keys_agree() {
         if spec.combine.is_some() {
             assert_eq!(spec.last_key, -1, "{} is cut by slot to its end", spec.name);
         }
-        // Newer commands of several keys need them in one shard.
+        // Newer commands of several keys need them in one shard, except those that add samples.
         let has_several = spec.last_key != spec.first_key;
-        assert_eq!(spec.combine.is_some(), has_several && spec.level == 0, "{}", spec.name);
+        let splits = spec.level == 0 || spec.name == "ts.madd";
+        assert_eq!(spec.combine.is_some(), has_several && splits, "{}", spec.name);
         assert!(!spec.summary.is_empty(), "{}", spec.name);
         for sub in spec.subcommands {
             assert_eq!(sub.name, format!("{}|{}", spec.name, sub.verb()));

@@ -12,10 +12,11 @@
 //! A client may have closed meanwhile. Its reply is then dropped.
 
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::NEEDS_LINKS;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
-use flotilla_node_requests::shard_reply::{KEYS_MOVED, is_refusal};
+use flotilla_node_requests::shard_reply::{is_refusal, starts_again};
 use flotilla_node_requests::{ReplyTo, RequestKind, ShardReply};
 use flotilla_node_sharding::EndedCall;
 use flotilla_shard::ShardId;
@@ -91,10 +92,12 @@ impl Clients {
         }
         caller.end_metadata_change();
         let mut command = caller.client.take_command(place);
-        // No shard has applied the command, so the node plans it again by the new map (P14).
-        if reply == KEYS_MOVED
-            && let Some(command) = command.take()
+        // No shard has applied the command, so the node plans it again by the new map (P14), or
+        // with its links (P42).
+        if starts_again(reply)
+            && let Some(mut command) = command.take()
         {
+            command.needs_links = reply == NEEDS_LINKS;
             return self.connections.replan(conn, place, command);
         }
         if self.searches.has_indexes && leaves_indexes(facts, command.as_ref(), reply) {

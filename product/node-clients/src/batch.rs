@@ -159,7 +159,7 @@ pub(crate) fn may_batch(facts: &Facts, pubsub: &PubSub, spec: &Spec, args: Args<
         && spec.route == Route::Keyed
         && spec.has_keys()
         && !spec.has(Flag::Blocking)
-        && !spec.reads_pattern_keys(args)
+        && !spec.reads_unnamed_keys(args)
 }
 
 /// Whether a write may give data to a key on which a client is blocked.

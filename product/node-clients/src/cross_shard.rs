@@ -15,7 +15,7 @@ use flotilla_node_coordinator::scan::Scan;
 use flotilla_node_coordinator::{Commands, Coordinator, CoordinatorEnv, Effect, WaitingClient};
 use flotilla_node_io::Io;
 use flotilla_node_requests::plan::Plan;
-use flotilla_node_requests::shard_reply::{KEYS_MOVED, is_refusal, is_uncertain};
+use flotilla_node_requests::shard_reply::{KEYS_MOVED, is_refusal, is_uncertain, starts_again};
 use flotilla_node_requests::{RequestList, Requests};
 use flotilla_node_shards::Shards;
 
@@ -255,7 +255,7 @@ impl Clients {
             return self.answer_waiting(facts, io, backend, client, &[KEYS_MOVED][..]);
         }
         // A transaction that starts again after a move of keys still needs its watch.
-        if first != KEYS_MOVED {
+        if !starts_again(first) {
             backend.requests.unwatch(facts, watch);
         }
         self.pubsub.on_final_reply(conn, places[0], first);

@@ -84,6 +84,8 @@ impl Clients {
         let place = caller.client.defer_exec();
         let mut queued = caller.client.queued().unwrap_or_default().iter();
         let publishes = queued.any(|it| matches!(it.spec.route, Route::Publish(_)));
+        let mut queued = caller.client.queued().unwrap_or_default().iter();
+        let may_need_links = queued.any(|it| it.spec.may_write_links());
         let session = (plan.is_watched() || publishes).then(|| caller.client.save_session());
         let mut started = Started { plan, conn, place };
         let is_provisional = self.execute_local_members(facts, io, backend, &mut started);
@@ -92,6 +94,10 @@ impl Clients {
             && let Some(caller) = self.connections.get_mut(conn)
         {
             caller.client.defer_session_change(place, session);
+        }
+        if may_need_links {
+            // The transaction may start again, and no later command may overtake it (P42).
+            self.connections.await_open_commands(conn);
         }
         self.submit_transaction(facts, io, backend, started);
         // The parked `EXEC` holds back the next command, and does not start a second time.

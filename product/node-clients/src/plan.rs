@@ -16,7 +16,7 @@
 //! - A node sends no `MOVED` if the other node might send the client back.
 
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::{Merge, Part, Role, Route, Spec, split_by, split_read};
+use flotilla_kv::command::{Combine, Merge, Part, Role, Route, Spec, split_by, split_read};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::may_leave_slot;
 use flotilla_kv::feed::FLUSH_BY_KEY;
@@ -122,7 +122,20 @@ impl<'a> CommandPlanner<'a> {
             return Plan::Reply(NOT_FOUNDED.to_vec());
         };
         match spec.route {
-            Route::Keyed => self.plan_keyed(spec, client, args, map, pool),
+            Route::Keyed => {
+                self.with_links(self.plan_keyed(spec, client, args, map, pool), client, spec, args)
+            }
+            // The series of a label may lie in any shard, also for a cluster client.
+            Route::EveryShard(merge @ Merge::Series) => {
+                let planner = Planner::of(self.facts, self.io, self.shards);
+                let mut requests = planner.to_every_shard(args, PortKind::Plain);
+                if requests.len() == 1 || !spec.reads_links(args) {
+                    return Plan::Requests(requests, Some(merge));
+                }
+                // An exclusive call runs the command once, on this node.
+                requests.truncate(1);
+                self.with_links(Plan::Requests(requests, None), client, spec, args)
+            }
             Route::Meta => {
                 if let Some(error) = refusal_of_change(self.facts, &self.shards.growth, spec, args)
                 {
@@ -148,6 +161,16 @@ impl<'a> CommandPlanner<'a> {
             // The node itself executes all other commands.
             _ => Plan::Reply(Vec::new()),
         }
+    }
+
+    /// Makes a command a call over several shards, if it may need links of other shards (P42).
+    fn with_links(self, mut plan: Plan, client: &Client, spec: &Spec, args: Args<'_>) -> Plan {
+        let is_call = (client.needs_links && spec.may_write_links())
+            || (spec.reads_links(args) && self.facts.data_shards.len() > 1);
+        if is_call && let Plan::Requests(requests, _) = &mut plan {
+            requests.iter_mut().for_each(|request| request.spans_shards = true);
+        }
+        plan
     }
 
     /// Adds the meta shard's part to the plan of a flush that drops indexes.
@@ -235,7 +258,8 @@ impl<'a> CommandPlanner<'a> {
 
     /// Whether a command is a `SORT` whose patterns may name keys of other shards.
     fn may_sort_over_shards(self, spec: &Spec, args: Args<'_>) -> bool {
-        spec.reads_pattern_keys(args) && self.facts.data_shards.len() > 1 && may_leave_slot(args)
+        let has_patterns = spec.role == Role::Sort && spec.reads_unnamed_keys(args);
+        has_patterns && self.facts.data_shards.len() > 1 && may_leave_slot(args)
     }
 
     /// Whether a command reads, after `READONLY`, a shard or a primary that this node replicates.
@@ -300,8 +324,8 @@ fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge
     let request = |part: Part| {
         let shard = map.owner_in(part.slot, part.args.as_args().get(spec.first_key as usize)?)?;
         let mut request = Request::whole(shard, part.slot.0, part.args);
-        // Only the values of a read must be put back in the order of its keys.
-        if !spec.is_write() {
+        // Only such replies must be put back in the order of the keys.
+        if !spec.is_write() || combine == Merge::Combine(Combine::Interleave) {
             request.positions = part.positions;
         }
         Some(request)

@@ -101,10 +101,15 @@ impl Clients {
             return self.start_blocking(facts, io, backend, conn, spec, now);
         }
         // The other commands list or count all keys.
-        if (spec.is_write() || spec.has_keys()) && are_cross_shard(&requests) {
+        if (spec.is_write() || spec.has_keys() || first.spans_shards) && are_cross_shard(&requests)
+        {
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }
-        if self.connections.get(conn).is_some_and(Caller::wants_batch)
+        // A write that may start again holds the client's next commands back, so they join it.
+        let may_start_again = spec.may_write_links() && facts.data_shards.len() > 1;
+        let wants_batch =
+            |it: &Caller| it.wants_batch() || (may_start_again && it.client.unread() > 0);
+        if self.connections.get(conn).is_some_and(wants_batch)
             && may_batch(facts, &self.pubsub, spec, first.args())
         {
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
@@ -119,6 +124,8 @@ impl Clients {
             }
             // If one shard refuses such a read after a move of keys, all shards repeat it (P14).
             // The repeated read must not see the client's later writes.
+            self.connections.await_open_commands(conn);
+        } else if may_start_again {
             self.connections.await_open_commands(conn);
         }
         self.send_requests(facts, backend.requests, conn, spec, requests, merge);
@@ -203,14 +210,14 @@ impl Clients {
         };
         // A single request has the whole command. With parts, the client keeps a copy, to plan the
         // command again if keys move.
-        let place = if merge.is_some() || caller.changes_metadata() {
+        let place = if merge.is_some() || caller.changes_metadata() || spec.may_write_links() {
             caller.client.defer_with_command()
         } else {
             caller.client.defer()
         };
-        let gather = if caller.changes_metadata() {
-            // A change of metadata is one request to the meta shard, and needs no merge. But only a
-            // gathered reply can wait until all nodes have the change.
+        let gather = if caller.changes_metadata() || (merge.is_none() && spec.may_write_links()) {
+            // One request needs no merge. But only a gathered reply can wait until all nodes have a
+            // change of metadata, or start its command again with links.
             let is_write = true;
             Some(Gather::of_request(place, is_write))
         } else {

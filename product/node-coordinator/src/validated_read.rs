@@ -83,7 +83,7 @@ pub(super) fn is_optimistic(commands: &Commands) -> bool {
     let [request] = &commands.requests[..] else { return false };
     // The read versions would not cover the keys that a pattern of `SORT` finds.
     let is_read = entry_of(request.args())
-        .is_some_and(|spec| !spec.is_write() && !spec.reads_pattern_keys(request.args()));
+        .is_some_and(|spec| !spec.is_write() && !spec.reads_unnamed_keys(request.args()));
     // Only an entry can check a watch.
     is_read && commands.client.watch.is_empty() && has_attempts(commands)
 }

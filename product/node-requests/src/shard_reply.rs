@@ -10,6 +10,7 @@
 //! Invariant: a *refusal* is an error after which the command was not applied and never will be.
 //! Callers repeat commands and abort transactions on that ground.
 
+use flotilla_kv::command::NEEDS_LINKS;
 use flotilla_kv::execute::home_call::RESULT_NOT_STORED;
 use flotilla_resp::{encode, parse_i64};
 use flotilla_shard::ShardId;
@@ -18,6 +19,11 @@ use flotilla_shard::ShardId;
 /// a client sees this error only if that fails for a minute.
 pub const KEYS_MOVED: &[u8] =
     b"-CLUSTERDOWN the keys are moving between shards; the command was not applied\r\n";
+
+/// Whether a reply makes the node plan its command again.
+pub fn starts_again(reply: &[u8]) -> bool {
+    reply == KEYS_MOVED || reply == NEEDS_LINKS
+}
 
 /// The reply to a request: from the shard, or from this node if the request has failed.
 #[derive(Clone, Copy, Debug)]

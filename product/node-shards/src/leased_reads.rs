@@ -252,6 +252,10 @@ fn keys_of<'a>(spec: &'a Spec, args: Args<'a>) -> Option<impl Iterator<Item = &'
     if matches!(spec.role, Role::Sort | Role::Move | Role::Copy) {
         return None;
     }
+    // A time series names further keys.
+    if spec.may_use_links(args) {
+        return None;
+    }
     let keys = spec.keys(args).ok()?;
     Some(keys.map(|(_, key)| key))
 }

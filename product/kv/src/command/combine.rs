@@ -8,6 +8,7 @@
 //! order of the parts is the whole reply, so the result is deterministic. A part's reply comes from
 //! another node, and is not trusted: each function below returns `None` for an unexpected shape.
 
+use crate::execute::compound::next_bulk;
 use crate::hashing::hash_words;
 use crate::keyspace::ScanPosition;
 use flotilla_resp::{Value, encode, parse_value};
@@ -22,7 +23,8 @@ pub enum Combine {
     Sum,
     /// `OK` from every part: `MSET`, `FLUSHALL`.
     AllOk,
-    /// Arrays in the order of each part's keys, merged into the request's key order: `MGET`.
+    /// Arrays in the order of each part's keys, merged into the request's key order: `MGET`,
+    /// `TS.MADD`.
     Interleave,
     /// Arrays, one after the other: `KEYS`.
     Concat,
@@ -39,6 +41,8 @@ pub enum Merge {
     /// Entries by stream, one after the other; null if all parts are null: `XREAD`, `XREADGROUP`.
     /// The parts may also be in RESP2.
     Streams,
+    /// Time series by name, or reduced by group: `TS.MRANGE` and the other selections by labels.
+    Series,
     /// The pages that several shards gave for one cursor, as one page: `SCAN`.
     Pages {
         /// The number of keys after which the page ends with the slot.
@@ -87,6 +91,7 @@ impl Merge {
             Self::Combine(Combine::Concat) => concat(parts, out),
             Self::Choose => choose(parts, out),
             Self::Streams => streams(parts, out),
+            Self::Series => series(parts, out),
             Self::Pages { count } => pages(parts, count as usize, out),
         };
         if combined.is_none() {
@@ -196,6 +201,12 @@ fn streams(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
+/// Each part is a bulk string, which `flotilla-series` has written.
+fn series(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
+    let bodies = parts.iter().map(|part| next_bulk(&mut { part.reply }));
+    flotilla_series::parts::merge(&bodies.collect::<Option<Vec<_>>>()?, out).ok()
+}
+
 /// Chooses one shard's key for `RANDOMKEY`, weighted by the shards' numbers of keys. Each part is
 /// null, or the number of keys, a random number and a key. The random numbers come from the shards,
 /// so the merge needs no randomness of its own.
@@ -230,7 +241,7 @@ fn interleave(parts: &[PartReply<'_>], out: &mut Vec<u8>) -> Option<()> {
             return None;
         }
         for position in part.positions {
-            let (element, after) = string_or_null(rest)?;
+            let (element, after) = scalar(rest)?;
             *elements.get_mut(*position as usize)? = element;
             rest = after;
         }
@@ -254,10 +265,11 @@ fn parse_header(reply: &[u8], kind: u8) -> Option<(i64, &[u8])> {
     Some((number, rest))
 }
 
-/// Splits the first element off a sequence of bulk strings and nulls.
-fn string_or_null(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    if let Some(rest) = bytes.strip_prefix(b"_\r\n") {
-        return Some((&bytes[..3], rest));
+/// Splits the first element off a sequence of bulk strings, nulls, integers and errors.
+fn scalar(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    if matches!(bytes.first()?, b'_' | b':' | b'-') {
+        let line_end = bytes.iter().position(|&byte| byte == b'\n')?;
+        return Some(bytes.split_at(line_end + 1));
     }
     let (length, body) = parse_header(bytes, b'$')?;
     let header_bytes = bytes.len() - body.len();

@@ -35,4 +35,6 @@ pub(crate) enum Effect {
     /// One `JSON.SET` for each path that the command has written, which the command records itself.
     /// Like `Value` below feature level 5, and if the command records nothing.
     JsonSets,
+    /// The command's function records all its effects.
+    Reported,
 }

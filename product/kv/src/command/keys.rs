@@ -1,8 +1,8 @@
 //! Finds the key arguments of a request.
 //!
 //! Routing, locks and access control all rely on this list, so the list must have every key that
-//! the command's function uses. The exceptions are the keys of `SORT`'s patterns, and those that a
-//! script does not declare.
+//! the command's function uses. The exceptions are the keys of `SORT`'s patterns, links
+//! (`links.rs`), and those that a script does not declare.
 //!
 //! A command's row in the table ([`Spec`]) gives the keys at fixed positions, as `first_key`,
 //! `last_key` and `key_step`. Its [`FurtherKeys`] describes the others, such as those after a
@@ -125,9 +125,10 @@ impl Spec {
         Ok(slots.all(|slot| slot == first).then_some(first))
     }
 
-    /// Whether a request reads keys that are not among its arguments: those of `SORT`'s patterns.
-    pub fn reads_pattern_keys(&self, args: Args<'_>) -> bool {
-        self.role == Role::Sort && names_patterns(args)
+    /// Whether a request reads keys that are not among its arguments: those of `SORT`'s patterns,
+    /// or links.
+    pub fn reads_unnamed_keys(&self, args: Args<'_>) -> bool {
+        (self.role == Role::Sort && names_patterns(args)) || self.reads_links(args)
     }
 
     /// The argument number of the last key at a fixed position, in a request of `argc` arguments; 0

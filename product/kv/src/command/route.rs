@@ -134,6 +134,8 @@ pub enum Role {
     MemberMove,
     /// Pops from the first of its keys that exists.
     PopFirst,
+    /// Reads the time series that have certain labels.
+    SelectSeries(flotilla_series::request::Verb),
     /// May read more keys by patterns.
     Sort,
     /// Asks for a key's existence, type or expiry, which does not count as an access.

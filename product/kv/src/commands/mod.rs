@@ -6,8 +6,8 @@
 //! *templates*: rows from which other rows take the columns that they don't name.
 //!
 //! # Rules for a row
-//! - The row declares every key that the command changes. Routing, locks and ACL checks trust the
-//!   row.
+//! - The row declares every key that the command changes, by its position or as a link. Routing,
+//!   locks and ACL checks trust the row.
 //! - `level` is the feature level from which the command exists. A client's node refuses the
 //!   command below that level, so no older replica meets the command in a log.
 //! - `flag_list`, `key_flag_list`, `categories`, `tips` and `since` follow Redis, and `COMMAND`
@@ -39,6 +39,7 @@ pub(crate) mod generic;
 pub(crate) mod internal;
 pub(crate) mod json;
 pub(crate) mod list;
+pub(crate) mod series;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod transactions;
@@ -75,8 +76,8 @@ mod top_k;
 
 use crate::args::Args;
 use crate::command::{
-    Combine, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Role, Route,
-    Run, Shipping, Spec, Timeout,
+    Combine, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Links, Local, Passwords, Role,
+    Route, Run, Shipping, Spec, Timeout,
 };
 
 /// The rows of each family, in the order of the documentation.
@@ -96,6 +97,7 @@ pub(crate) static FAMILIES: &[&[Spec]] = &[
     count_min::table::COMMANDS,
     top_k::table::COMMANDS,
     t_digest::table::COMMANDS,
+    series::table::COMMANDS,
     generic::table::COMMANDS,
     search::table::COMMANDS,
     suggestion::table::COMMANDS,
@@ -122,6 +124,7 @@ pub(crate) const NODE: Spec = Spec {
     passwords: Passwords::None,
     events: Events::None,
     effect: Effect::Command,
+    links: Links::None,
     key_flags_by_options: None,
     first_key: 0,
     last_key: 0,

@@ -50,6 +50,16 @@ impl LockedKeys<'_> {
         Ok(())
     }
 
+    /// Makes all these keys local.
+    pub(super) fn make_local(
+        &mut self,
+        state: &mut ShardState,
+        keys: &[Key],
+    ) -> Result<(), CallError> {
+        self.fetch(state, keys)?;
+        self.fetch_remote(state, keys)
+    }
+
     /// Chooses the unknown keys of a database for one round trip, the `needed` ones first.
     fn next_batch(&mut self, database: u8, needed: &[Key]) -> Vec<Key> {
         let mut batch: Vec<Key> = needed.iter().take(COMMAND_KEYS_MAX).cloned().collect();

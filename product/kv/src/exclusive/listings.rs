@@ -1,4 +1,4 @@
-//! `KEYS`, `SCAN`, `DBSIZE` and `RANDOMKEY` in an exclusive call.
+//! `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY` and the selections of time series in an exclusive call.
 //!
 //! The shards have the keys as they were before the exclusive call ([`super`]). The temporary
 //! keyspace has the keys that the call has fetched, created or deleted. A listing runs in both
@@ -16,6 +16,7 @@ use super::reads::LockedRead;
 use super::{Handling, LockedKeys};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Merge, PartReply, Route, Spec};
+use crate::commands::series::selections::names_query;
 use crate::keyspace::ScanPosition;
 use crate::level::Gate;
 use crate::parse::parse_i64;
@@ -71,6 +72,10 @@ impl LockedKeys<'_> {
                 Some(key) => encode::bulk(out, key),
                 None => encode::null(out),
             },
+            Some(Merge::Series) => {
+                self.fetch_series(state, spec, args)?;
+                Merge::Series.replies(&PartReply::all(&[self.run(state, args)]), out);
+            }
             // `KEYS` has a single page.
             Some(_) => {
                 let page = self.merged_page(state, args, &local_reply)?;
@@ -86,6 +91,44 @@ impl LockedKeys<'_> {
             None => return Ok(Handling::RunLocally),
         }
         Ok(Handling::Answered)
+    }
+
+    /// Makes all series local that a selection by labels may read, with their links if it needs
+    /// those.
+    fn fetch_series(
+        &mut self,
+        state: &mut ShardState,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Result<(), CallError> {
+        let Some(query) = names_query(spec, args) else { return Ok(()) };
+        let database = args.database();
+        // A remote series has its labels in its shard, but may have another name by now.
+        let remote = self.database(database).remote.iter();
+        let renamed = remote.filter(|(name, value)| **name != value.origin.name);
+        let mut names: Vec<Vec<u8>> = renamed.map(|(name, _)| name.clone()).collect();
+        let mut parts = self.replies_of_shards(query.as_args())?;
+        parts.push(self.run(state, query.as_args()));
+        let mut listed = Vec::new();
+        Merge::Series.replies(&PartReply::all(&parts), &mut listed);
+        let Ok(Some((Value::Set(found), _))) = parse_value(&listed) else {
+            return Err(CallError::ReadFailed(listed));
+        };
+        names.extend(found.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec));
+
+        let keys_of = |names: &[Vec<u8>]| -> Vec<Key> {
+            names.iter().map(|name| Key { database, name: name.clone() }).collect()
+        };
+        self.make_local(state, &keys_of(&names))?;
+        if spec.reads_links(args) {
+            let sources = names.iter().filter_map(|name| {
+                let source = &state.keyspace.series(database, name, self.now_ms)?.source;
+                source.as_deref().map(<[u8]>::to_vec)
+            });
+            let sources = keys_of(&sources.collect::<Vec<_>>());
+            self.make_local(state, &sources)?;
+        }
+        Ok(())
     }
 
     fn reply_with_keys(&mut self, database: u8, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {

@@ -119,7 +119,7 @@ impl LockedKeys<'_> {
     /// Whether a dry run on one value gives the command's true reply and effect.
     fn may_ship(&self, spec: &Spec, args: Args<'_>) -> bool {
         // The patterns of `SORT` name keys that the dry run lacks.
-        if spec.reads_pattern_keys(args) {
+        if spec.reads_unnamed_keys(args) {
             return false;
         }
         // The commit repeats a write, so its effect must depend neither on time nor on chance.

@@ -266,6 +266,12 @@ impl<'a> WriteCall<'a> {
         self.writable.check(key)
     }
 
+    /// Lets the command use these links of its keys. It has checked that its scope has them.
+    pub(crate) fn allow_links(&mut self, links: Vec<Vec<u8>>) {
+        self.writable.extend(links);
+        self.has_several_slots = true;
+    }
+
     /// Edits the collection at a key, starting empty if absent. A collection left empty is removed.
     pub(crate) fn edit<T: Collection, R>(
         &mut self,

@@ -31,7 +31,8 @@ use crate::scope::Scope;
 pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
     let is_plain = spec.route == Route::Keyed
         && !matches!(spec.role, Role::Restore | Role::Move)
-        && !spec.reads_pattern_keys(args);
+        && !spec.reads_unnamed_keys(args)
+        && !spec.may_write_links();
     if is_plain { spec.only_key(args) } else { None }
 }
 

@@ -280,6 +280,9 @@ impl<'a> Recording<'a> {
         if feeds.touched.is_empty() {
             return feeds.truncate(self.start);
         }
+        if self.spec.effect == Effect::Reported {
+            return;
+        }
         match self.shortcut {
             Some(Shortcut::Set) if !self.has_lent_key => {
                 return feeds.push_args(Tag::Command, self.args);

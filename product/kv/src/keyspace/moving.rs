@@ -224,6 +224,7 @@ impl Keyspace {
             }
             self.free_queue.push_table(table);
         }
+        self.label_index.absorb(copy.label_index);
     }
 
     /// Frees the keys of a copy over time.

@@ -44,13 +44,13 @@ use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
 use super::groups::Group;
 use super::growth::{Excess, GrowthLimit};
-use super::metered::group_needs_memory;
+use super::links::may_write_links;
 use super::moves::Moves;
 use super::pause::{InBatch, Place, Step};
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, Room, WHOLE_SHARD};
 use crate::execute::event_loop::reserve_arguments;
-use crate::execute::{self, Verdict};
+use crate::execute::{self, Verdict, may_need_memory};
 use crate::keyspace::{LOOKED_AT, Writer};
 use crate::scope::{Ownership, Scope};
 use crate::session::{Admission, Position, Session, UNSETTLED_REPLY_BYTES_MAX};
@@ -193,14 +193,13 @@ impl Execution<'_> {
                     break;
                 }
                 // Scripts and the requests of two-phase commit name the whole shard, and
-                // may take locks. A transaction that may need memory may need a rollback.
+                // may take locks. A transaction may need a rollback or a refusal.
                 // The call consumes further commands, so `hashes` no longer fits.
                 if command.slot == WHOLE_SHARD
                     || self.state.lock_queue().is_some()
                     || (command.joined
                         && !is_within_group
-                        && self.state.context.meter.is_on()
-                        && group_needs_memory(command, commands.clone()))
+                        && self.needs_checks(command, commands.clone()))
                 {
                     let left = commands.len() + 1;
                     self.execute_joined(command, sender, &mut commands, sink);
@@ -236,6 +235,19 @@ impl Execution<'_> {
             }
         }
         None
+    }
+
+    /// Whether the group that `first` begins has a command that may need memory, or change links.
+    fn needs_checks<'a>(
+        &self,
+        first: ChunkCommand<'a>,
+        mut others: impl Iterator<Item = (ChunkCommand<'a>, u8)>,
+    ) -> bool {
+        let is_metered = self.state.context.meter.is_on();
+        let next =
+            |last: &ChunkCommand<'a>| if last.joined { Some(others.next()?.0) } else { None };
+        let mut group = std::iter::successors(Some(first), next);
+        group.any(|it| (is_metered && may_need_memory(it.args)) || may_write_links(&it))
     }
 
     /// Attributes the following changes of keys to this command, or to the group that it begins.

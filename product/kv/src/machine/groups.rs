@@ -114,7 +114,10 @@ impl Execution<'_> {
         {
             // Nothing is locked here, and the group locks nothing.
             let before = self.state.counters();
-            if !self.refuses_skipped(group, sink) && !self.execute_within_memory(group, sink) {
+            if !self.refuses_skipped(group, sink)
+                && !self.refuses_links(group, None, sink)
+                && !self.execute_within_memory(group, sink)
+            {
                 self.queue_for_memory(group, sender, sink);
                 self.rewind_if_repeated(before);
             }
@@ -240,7 +243,10 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         // Keys may have moved while the group was waiting.
-        if self.refuses_outdated(group, sink) || self.refuses_skipped(group, sink) {
+        if self.refuses_outdated(group, sink)
+            || self.refuses_skipped(group, sink)
+            || self.refuses_links(group, Some(&request.locks), sink)
+        {
             return;
         }
         let before = self.state.counters();

@@ -233,15 +233,6 @@ impl Execution<'_> {
     }
 }
 
-/// Whether the group that `first` begins has a command that may need memory.
-pub(super) fn group_needs_memory<'a>(
-    first: ChunkCommand<'a>,
-    mut others: impl Iterator<Item = (ChunkCommand<'a>, u8)>,
-) -> bool {
-    let next = |last: &ChunkCommand<'a>| if last.joined { Some(others.next()?.0) } else { None };
-    std::iter::successors(Some(first), next).any(|command| may_need_memory(command.args))
-}
-
 /// The length of a group's arguments.
 pub(super) fn argument_bytes(group: &Group<'_>) -> usize {
     group.iter().map(|command| command.args.bytes().len()).sum()

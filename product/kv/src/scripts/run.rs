@@ -526,7 +526,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         } else if spec.has_keys() {
             // The search for the keys of patterns counts as work, wherever the keys are.
             let args = buffer.as_args();
-            let admitted = if self.access.checks_keys() || spec.reads_pattern_keys(args) {
+            let admitted = if self.access.checks_keys() || spec.reads_unnamed_keys(args) {
                 self.admit_keys(spec, args)
             } else {
                 Ok(())
@@ -642,7 +642,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         if let Some((database, key)) = key_in_other_database_at(args, self.entry_level()) {
             self.admit(database, key);
         }
-        if spec.reads_pattern_keys(args) {
+        if spec.reads_unnamed_keys(args) || spec.may_write_links() {
             let now_ms = self.host.now_ms;
             for key in all_pattern_keys(self.host.state, args, now_ms)? {
                 self.admit(database, &key);
@@ -715,17 +715,19 @@ fn parsed_bytes(reply: &[u8]) -> usize {
     2 * reply.len() + values * size_of::<Value>()
 }
 
-/// The keys that a command names by patterns; `None` if their search would process more than
-/// `elements` elements, or their list would be too large. The list counts against the memory of the
-/// running request.
+/// The keys that a command names by patterns, or needs as links; `None` if their search would
+/// process more than `elements` elements, or their list would be too large. The list counts against
+/// the memory of the running request.
 pub fn pattern_keys(
     state: &mut ShardState,
     args: Args<'_>,
     now_ms: u64,
     elements: usize,
 ) -> Option<Vec<Vec<u8>>> {
-    if !entry_of(args).is_some_and(|spec| spec.reads_pattern_keys(args)) {
-        return Some(Vec::new());
+    let Some(spec) = entry_of(args) else { return Some(Vec::new()) };
+    if spec.role != Role::Sort || !spec.reads_unnamed_keys(args) {
+        let links = spec.needed_links(&state.keyspace, args, now_ms);
+        return Some(links.into_iter().map(<[u8]>::to_vec).collect());
     }
     set_level(state.context.level);
     state.within_memory(|it| with_limit(elements, || sort::named_keys(&it.keyspace, args, now_ms)))

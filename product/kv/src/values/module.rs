@@ -26,6 +26,7 @@ pub static MODULE_TYPES: &[&ModuleType] = &[
     &flotilla_sketches::TopK::TYPE,
     &flotilla_sketches::TDigest::TYPE,
     &flotilla_suggestions::Dictionary::TYPE,
+    &flotilla_series::SERIES,
 ];
 
 /// Going through this many bytes of a value may cost as much as one element of a collection, since

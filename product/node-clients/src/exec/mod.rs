@@ -22,7 +22,7 @@
 pub mod packing;
 mod watch;
 
-use flotilla_kv::command::{Route, Spec};
+use flotilla_kv::command::{Route, Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::publications::is_publish;
 use flotilla_kv::rare::Limit;
@@ -211,13 +211,19 @@ impl ExecPlanner<'_> {
     fn must_lock_all(&self, Draft { requests, has_scripts, lists, flushes, .. }: &Draft) -> bool {
         let Self { facts, client, .. } = *self;
         let mut queued = client.queued().unwrap_or_default().iter();
+        let may_use_links = |it: &Request| {
+            it.spans_shards && entry_of(it.args()).is_some_and(|spec| spec.may_use_links(it.args()))
+        };
+        let has_links = requests.iter().any(may_use_links);
         (*lists || *flushes)
-            && client.port_kind() == PortKind::Plain
-            && (facts.data_shards.len() > 1 || requests.iter().any(|it| it.shard == META))
+            && (client.port_kind() == PortKind::Plain || has_links)
+            && (facts.data_shards.len() > 1
+                || has_links
+                || requests.iter().any(|it| it.shard == META))
             && (*has_scripts
                 || (*lists && *flushes)
                 || requests.iter().any(|it| it.spans_shards)
-                || queued.any(|it| it.spec.reads_pattern_keys(it.args.as_args())))
+                || queued.any(|it| it.spec.reads_unnamed_keys(it.args.as_args())))
     }
 
     /// Plans one command, behind which the commands `later` are queued.
@@ -375,7 +381,7 @@ impl ExecPlanner<'_> {
 /// computes the replies in a *dry run*, which it undoes. Beside a flush, the dry run has only the
 /// named keys.
 fn may_prepare_sorts(queued: &[Queued], flushes: bool) -> Result<(), Vec<u8>> {
-    if flushes && queued.iter().any(|it| it.spec.reads_pattern_keys(it.args.as_args())) {
+    if flushes && queued.iter().any(|it| it.spec.reads_unnamed_keys(it.args.as_args())) {
         return Err(SORT_BESIDE_FLUSH.to_vec());
     }
     Ok(())

@@ -75,7 +75,7 @@ impl AccessTimes {
         }
         // Scripts, compounds of commands and the patterns of `SORT` use keys that no argument
         // names.
-        let names_keys = |it: &&Spec| it.role != Role::RunScript && !it.reads_pattern_keys(args);
+        let names_keys = |it: &&Spec| it.role != Role::RunScript && !it.reads_unnamed_keys(args);
         let Some(spec) = spec.filter(|spec| !self.buckets.is_empty() && names_keys(spec)) else {
             self.any_key = Some(now);
             return;

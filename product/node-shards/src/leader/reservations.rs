@@ -228,7 +228,7 @@ impl Reservations {
 
     /// Whether a command may use a reserved key. A script or a keyless command may use any key.
     fn may_use(&self, machine: &Machine, args: Args<'_>) -> bool {
-        let spec = entry_of(args).filter(|spec| !spec.reads_pattern_keys(args));
+        let spec = entry_of(args).filter(|spec| !spec.reads_unnamed_keys(args));
         let Some(mut keys) = spec.and_then(|spec| spec.keys(args).ok()) else { return true };
         keys.any(|(_, key)| {
             machine

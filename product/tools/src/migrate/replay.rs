@@ -131,7 +131,7 @@ impl<'a> Step<'a> {
         match spec.route {
             Route::Meta => Self::Functions,
             Route::EveryShard(_) => Self::AllKeys,
-            _ if spec.reads_pattern_keys(args) => Self::Patterns,
+            _ if spec.reads_unnamed_keys(args) => Self::Patterns,
             // A command that a cluster can split by shard, such as `MSET` or `DEL`, links no keys.
             _ if spec.combine.is_some() && keys.len() > 1 => Self::EachKey(spec.key_step as usize),
             _ => Self::Keys(keys),
