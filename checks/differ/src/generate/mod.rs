@@ -9,6 +9,7 @@ mod json;
 mod query;
 mod schema;
 mod search;
+mod series;
 mod sketches;
 mod suggestions;
 mod vectors;
@@ -53,6 +54,8 @@ pub enum Area {
     Tdigest,
     /// Dictionaries of suggestions.
     Suggestions,
+    /// Time series, their rules and their labels.
+    Series,
 }
 
 impl Area {
@@ -80,6 +83,7 @@ impl Area {
             Self::Topk => sketches::top_k(random),
             Self::Tdigest => sketches::t_digest(random),
             Self::Suggestions => suggestions::commands(random),
+            Self::Series => series::commands(random),
         };
         let first = commands[0].clone();
         commands.retain(|command| !avoided::is_avoided(command, &first));

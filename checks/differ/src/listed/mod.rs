@@ -14,6 +14,7 @@ mod json;
 mod matches;
 mod query;
 mod search;
+mod series;
 mod sketches;
 mod stages;
 mod vectors;
@@ -148,6 +149,11 @@ static TABLES: &[Table] = &[
         title: "Replies about indexes and settings",
         covers: Command::is_of_indexes,
         rules: info::RULES,
+    },
+    Table {
+        title: "Replies of time series",
+        covers: |command| command.name().starts_with("TS."),
+        rules: series::RULES,
     },
 ];
 

@@ -142,6 +142,10 @@ impl Arguments {
         if has_other_database || words.iter().any(|word| is_excluded_option(spec, word)) {
             return None;
         }
+        // The model's clock stands still, so an increment must name its time.
+        if is_among(spec, "ts.incrby ts.decrby") && !words.contains(&"TIMESTAMP") {
+            return None;
+        }
         let has_key_patterns = is_among(spec, "sort sort_ro") && words.contains(&"pattern");
         let is_large = width < TREE_ELEMENTS && self.random.chance(large_percent);
         let mut draft = Draft { spec, words: &words, keys, group, width, is_large, lives_ms: None };
@@ -149,7 +153,9 @@ impl Arguments {
         filled.extend((0..words.len()).map(|at| self.argument(&mut draft, at)));
         let without_keys = encode(&filled);
         resolve(without_keys.as_args()).ok()?;
-        let mut used = if is_of_keyspace(spec) || has_key_patterns { ALL_KEYS } else { 0 };
+        let has_links = spec.may_use_links(without_keys.as_args());
+        let mut used =
+            if is_of_keyspace(spec) || has_key_patterns || has_links { ALL_KEYS } else { 0 };
         if spec.has_keys() {
             for (at, _) in spec.keys(without_keys.as_args()).ok()? {
                 let key = self.key(preferred, used);

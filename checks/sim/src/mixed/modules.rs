@@ -104,7 +104,46 @@ pub(crate) const MODULE_FAMILIES: &[ModuleFamily] = &[
         ],
         large_arguments: &[("prefix", &["a", "a1"]), ("max", &["9000000"])],
     },
+    TIME_SERIES,
 ];
+
+const TIME_SERIES: ModuleFamily = ModuleFamily {
+    family: Family::TimeSeries,
+    creators: "ts.add ts.add ts.createrule",
+    small_value: &["TS.ADD @ 5 1 LABELS room 1"],
+    large_value: |bytes| {
+        // Such a sample takes about 8 bytes.
+        let samples = |request: usize| {
+            let times = 100 * request..100 * (request + 1);
+            times.map(|time| format!("@ {time} 0.{}", time * 7_919 + 1)).collect::<Vec<_>>()
+        };
+        let adds =
+            (0..bytes / 800).map(|request| format!("TS.MADD {}", samples(request).join(" ")));
+        ["TS.CREATE @ LABELS room 1".to_owned()].into_iter().chain(adds).collect()
+    },
+    arguments: &[
+        ("timestamp", &["1", "5", "8", "12", "19", "23", "31", "44"]),
+        ("fromTimestamp", &["-", "-", "5", "20"]),
+        ("toTimestamp", &["+", "+", "12", "30"]),
+        ("value", &["1", "2", "-3", "0.5"]),
+        ("retention", &["0", "20"]),
+        ("encoding", &["COMPRESSED", "UNCOMPRESSED"]),
+        ("size", &["128"]),
+        ("policy", &["LAST", "SUM", "MIN", "BLOCK"]),
+        ("label", &["room"]),
+        ("filter", &["room=1", "room=(1,2)"]),
+        ("aggregator", &["sum", "avg", "last", "twa"]),
+        ("reducer", &["sum", "max"]),
+        ("bucketDuration", &["10", "4"]),
+        ("bt", &["+", "~"]),
+    ],
+    large_arguments: &[
+        ("fromTimestamp", &["-"]),
+        ("toTimestamp", &["+"]),
+        ("count", &["100", "9000000"]),
+        ("bucketDuration", &["1", "1000", "9000000"]),
+    ],
+};
 
 /// The requests for a t-digest with the highest compression, which holds 600,000 observations.
 fn largest_digest(bytes: usize) -> Vec<String> {

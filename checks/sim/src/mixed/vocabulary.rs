@@ -15,7 +15,7 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     psubscribe ssubscribe monitor ft.search";
 
 /// Commands that sessions never send, with the reason.
-const EXCLUDED: [(&str, &str); 12] = [
+const EXCLUDED: [(&str, &str); 13] = [
     (
         "ft._list ft.aggregate ft.aliasadd ft.aliasdel ft.aliaslist ft.aliasupdate ft.alter \
          ft.config|get ft.create ft.cursor|del ft.cursor|read ft.drop ft.dropindex ft.hybrid \
@@ -25,6 +25,10 @@ const EXCLUDED: [(&str, &str); 12] = [
     (
         "ft.config|help ft.config|set ft.cursor|help",
         "they have fixed replies, and abort a transaction",
+    ),
+    (
+        "ts.mget ts.mrange ts.mrevrange ts.queryindex",
+        "they would see the series of other generations; the differ compares them over shards",
     ),
     ("config|rewrite shutdown", "they need the files and the process of a real driver"),
     (

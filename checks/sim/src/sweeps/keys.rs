@@ -71,7 +71,7 @@ fn check(table: &mut Table, form: &Form, declared: &[Key]) -> Result<(), String>
         return Ok(());
     }
     let other = table.try_form(form, declared, &bystanders)?;
-    if other != reply && !form.spec.reads_pattern_keys(encoded(&form.words).as_args()) {
+    if other != reply && !form.spec.reads_unnamed_keys(encoded(&form.words).as_args()) {
         return Err(format!("an undeclared key changes the reply from {reply:?} to {other:?}"));
     }
     Ok(())

@@ -47,6 +47,7 @@ mod rotation;
 mod search_manual;
 mod search_replies;
 mod sentinel;
+mod series;
 mod serving;
 mod sharding;
 mod soak;

@@ -81,6 +81,15 @@ const MODULES: &[(&str, [&str; 4])] = &[
             "FT.SUGGET key m100 WITHSCORES WITHPAYLOADS;FT.SUGGET key é;FT.SUGLEN key",
         ],
     ),
+    (
+        "TSDB-TYPE",
+        [
+            "TS.CREATE key RETENTION 900000 DUPLICATE_POLICY sum LABELS of key",
+            "TS.ADD key # 0.#",
+            "TS.ADD key 1003 7;TS.DEL key 1002 1002",
+            "TS.RANGE key - +;TS.MGET WITHLABELS FILTER of=key",
+        ],
+    ),
 ];
 
 fn sample(kind: &str) -> Sample {

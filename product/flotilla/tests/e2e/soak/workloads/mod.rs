@@ -13,6 +13,7 @@ mod queues;
 pub(super) mod quotas;
 pub(super) mod reports;
 mod search;
+mod series;
 
 use super::audit;
 use super::deployment::MEMORY_LIMIT;
@@ -63,6 +64,7 @@ pub(super) fn all() -> Vec<Workload> {
     let mut all = never_refused();
     all.push(documents::workload(3));
     all.push(filters::workload());
+    all.push(series::workload(3));
     all.extend(reports::workloads(3));
     all.extend(cross_shard::workloads());
     all.push(cluster_clients::workload());
