@@ -210,7 +210,7 @@ fn spread(aggregator: Aggregator, sum: f64, squares: f64, count: f64) -> f64 {
 /// The area under the line through the samples, within one bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Area {
-    pub(crate) area: f64,
+    pub(crate) sum: f64,
     /// The edges of the bucket, in the order of the samples.
     pub(crate) start: u64,
     pub(crate) end: u64,
@@ -228,9 +228,9 @@ impl Area {
             None => self.since = sample.timestamp,
             Some(previous) if self.count == 0 => {
                 self.since = self.start;
-                self.area += trapezoid(on_line(previous, sample, self.start), sample);
+                self.sum += trapezoid(on_line(previous, sample, self.start), sample);
             }
-            Some(previous) => self.area += trapezoid(previous, sample),
+            Some(previous) => self.sum += trapezoid(previous, sample),
         }
         self.previous = Some(sample);
         self.count = self.count.saturating_add(1);
@@ -239,8 +239,8 @@ impl Area {
     fn mean(&self, after: Option<Sample>) -> f64 {
         let Some(last) = self.previous else { return f64::NAN };
         let (area, until) = match after {
-            Some(after) => (self.area + trapezoid(last, on_line(last, after, self.end)), self.end),
-            None => (self.area, last.timestamp),
+            Some(after) => (self.sum + trapezoid(last, on_line(last, after, self.end)), self.end),
+            None => (self.sum, last.timestamp),
         };
         if until == self.since { last.value } else { area / until.abs_diff(self.since) as f64 }
     }

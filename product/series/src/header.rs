@@ -166,7 +166,7 @@ fn write_state(state: Accumulator, writer: &mut impl FieldWriter) {
 /// no sample precedes the bucket, the number of samples, and whether they come in reverse.
 fn write_area(area: &Area, writer: &mut impl FieldWriter) {
     let last = area.previous.unwrap_or_default();
-    writer.double(area.area);
+    writer.double(area.sum);
     writer.number(last.timestamp);
     writer.double(last.value);
     let is_first = area.previous.is_none();
@@ -211,7 +211,7 @@ fn read_state(
     })
 }
 
-fn read_area(area: f64, reader: &mut impl FieldReader) -> Result<Area, Invalid> {
+fn read_area(sum: f64, reader: &mut impl FieldReader) -> Result<Area, Invalid> {
     let last = Sample { timestamp: reader.number()?, value: reader.double()? };
     let start = reader.number()?;
     let end = reader.number()?;
@@ -221,5 +221,5 @@ fn read_area(area: f64, reader: &mut impl FieldReader) -> Result<Area, Invalid> 
     let count = reader.number()?;
     let _is_reverse = reader.flag()?;
     let previous = (!is_first || count > 0).then_some(last);
-    Ok(Area { area, start, end, since, count, previous })
+    Ok(Area { sum, start, end, since, count, previous })
 }

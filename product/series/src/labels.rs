@@ -12,7 +12,7 @@ const MALFORMED: Error = "ERR TSDB: failed parsing labels";
 pub(crate) type Label<'a> = (&'a [u8], &'a [u8]);
 
 /// The labels of a series, in the order in which the client has given them. A name may repeat.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Labels<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Labels<'a> {
@@ -74,7 +74,9 @@ impl<'a> Filter<'a> {
 
     /// Whether a series with these labels passes.
     pub fn matches(&self, labels: Labels<'_>) -> bool {
-        self.conditions.iter().all(|it| { labels }.any(|label| it.covers(label)) == it.is_wanted)
+        self.conditions
+            .iter()
+            .all(|it| labels.clone().any(|label| it.covers(label)) == it.is_wanted)
     }
 
     /// Each name of which a series must have one of some values, with those values.

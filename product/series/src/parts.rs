@@ -72,7 +72,7 @@ impl<'a> Part<'a> {
                     out.extend(words.flat_map(u64::to_le_bytes));
                 }
                 Some(range) => {
-                    write_range(&mut reply, name, series, selection.shown, range, &samples)
+                    write_range(&mut reply, name, series, selection.shown, range, &samples);
                 }
                 None if selection.verb == Verb::Last => {
                     reply.entry(name, 2);

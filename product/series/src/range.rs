@@ -208,7 +208,7 @@ impl Walk<'_> {
         let aggregator = self.aggregation.aggregator;
         match &mut self.open {
             Some((bucket, state)) if bucket.contains(&sample.timestamp) => {
-                state.add(aggregator, sample)
+                state.add(aggregator, sample);
             }
             _ => {
                 self.leave_bucket(Some(sample))?;
@@ -252,7 +252,7 @@ impl Walk<'_> {
                 Aggregator::Last => previous.value,
                 Aggregator::Twa => {
                     let ops::Range { start, end } = self.clipped(&bucket);
-                    (on_line(before, after, start).value + on_line(before, after, end).value) / 2.0
+                    on_line(before, after, start).value.midpoint(on_line(before, after, end).value)
                 }
                 _ => f64::NAN,
             };
