@@ -246,6 +246,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "triomphe",
     "typed-arena",
     "xxhash-rust",
+    "zmij",
 ];
 
 /// Crates that another project can take without taking anything else.

@@ -333,7 +333,7 @@ fn replies_of_parts_become_one() {
         (Combine::Sum, ":1\r\n:2\r\n"),
         (Combine::AllOk, ":1\r\n"),
         (Combine::Concat, "*-1\r\n"),
-        (Combine::Interleave, "*1\r\n:1\r\n"),
+        (Combine::Interleave, "*1\r\n+OK\r\n"),
         (Combine::Interleave, "*1\r\n$5\r\nab\r\n"),
         (Combine::Interleave, "*1\r\n$9223372036854775807\r\n"),
     ];

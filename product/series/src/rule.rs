@@ -112,7 +112,9 @@ impl Rule {
         if let Some(start) = new_open.filter(|start| *start < old_open) {
             changes.push(Change::Remove(start, start));
         }
-        self.reopen(source);
+        if *times.end() >= old_open {
+            self.reopen(source);
+        }
         changes
     }
 

@@ -26,8 +26,8 @@ const DROPPED_CHUNKS_MAX: usize = 256;
 
 const BLOCKED: Error =
     "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode";
-const DELETION_BEYOND_RETENTION: Error = "ERR TSDB: When a series has compactions, deleting samples \
-    or compaction buckets beyond the series retention period is not possible";
+const DELETION_BEYOND_RETENTION: Error = "ERR TSDB: When a series has compactions, deleting \
+    samples or compaction buckets beyond the series retention period is not possible";
 
 /// A time series.
 #[derive(Clone, Debug)]

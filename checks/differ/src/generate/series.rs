@@ -64,8 +64,8 @@ pub(super) fn commands(random: &mut Random) -> Vec<Command> {
 }
 
 impl Draft {
-    /// Adds a rule into a new series, and perhaps an attempt that fails. Redis leaks the old samples
-    /// of a source into a later bucket, unless the rule begins with a new sample.
+    /// Adds a rule into a new series, and perhaps an attempt that fails. Redis leaks the old
+    /// samples of a source into a later bucket, unless the rule begins with a new sample.
     fn add_rule(&mut self, random: &mut Random) {
         let (source, destination) = (random.word(SOURCES), random.word(DESTINATIONS));
         let mut aggregator = random.word(AGGREGATORS);
@@ -236,8 +236,11 @@ fn range(random: &mut Random, command: &mut Command, now: u32) {
         random.maybe(20, command, &["ALIGN start", "ALIGN +", "ALIGN 3", "ALIGN 1007"]);
         command.arg("AGGREGATION").arg(random.word(AGGREGATORS)).arg(random.word(DURATIONS));
         random.maybe(20, command, &["BUCKETTIMESTAMP -", "BUCKETTIMESTAMP ~", "BUCKETTIMESTAMP +"]);
-        // In a reverse range, Redis overwrites its own memory with the empty buckets.
-        if !command.name().contains("REV") {
+        // Redis overwrites its own memory with the empty buckets of a reverse range. Those of `twa`
+        // crash it beside a filter, and some get lost beside `LATEST`.
+        let has_option =
+            ["FILTER_BY_TS", "FILTER_BY_VALUE", "LATEST"].iter().any(|it| command.has(it));
+        if !command.name().contains("REV") && !(command.has("twa") && has_option) {
             random.maybe(35, command, &["EMPTY"]);
         }
     }

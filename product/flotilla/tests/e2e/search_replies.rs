@@ -12,6 +12,7 @@ const FIXTURES: &[(&str, usize)] = &[
     ("replies-of-redis.gz", 2500),
     ("replies-of-sketches.gz", 1300),
     ("replies-of-filters.gz", 1500),
+    ("replies-of-time-series.gz", 600),
 ];
 
 #[test]

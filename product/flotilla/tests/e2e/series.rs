@@ -7,7 +7,7 @@ use crate::support::Wire;
 /// The destinations of `raw`. With three shards, some of them lie in other shards than `raw`.
 const SUMS: [&str; 4] = ["sum:a", "sum:b", "sum:c", "sum:d"];
 
-/// Sends commands as one pipeline, and returns the replies. The script of `EVAL` has `~` for spaces.
+/// Sends commands as one pipeline, and returns the replies. A script has `~` for spaces.
 fn pipeline(wire: &mut Wire, lines: &[&str]) -> Vec<String> {
     let encode = |line: &&str| {
         let words: Vec<String> = line.split(' ').map(|word| word.replace('~', " ")).collect();

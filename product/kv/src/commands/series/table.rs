@@ -211,7 +211,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "ts.mget",
         arity: -3,
         summary: "Returns the last sample of each series with certain labels.",
-        syntax: "[LATEST] [WITHLABELS | SELECTED_LABELS label [label ...]] FILTER filter [filter ...]",
+        syntax: "[LATEST] [WITHLABELS | SELECTED_LABELS label [label ...]] \
+            FILTER filter [filter ...]",
         role: Role::SelectSeries(Verb::Last),
         ..SELECT
     },
