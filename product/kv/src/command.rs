@@ -39,9 +39,9 @@ mod effect;
 mod events;
 mod flags;
 mod keys;
-mod links;
 mod local;
 mod missing_search;
+mod partners;
 mod passwords;
 mod reach;
 mod readiness;
@@ -66,13 +66,13 @@ pub(crate) use events::{Event, Events};
 pub(crate) use flags::KeyFlag;
 pub use flags::{Category, Family, Flag};
 pub use keys::KeysError;
-pub(crate) use links::Links;
-pub use links::NEEDS_LINKS;
 pub use local::{
     AclVerb, ClientVerb, ClusterVerb, CommandVerb, ConfigVerb, DebugVerb, FlotillaVerb,
     HotKeysVerb, LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
 };
 pub use missing_search::missing_search_error;
+pub use partners::NEEDS_PARTNERS;
+pub(crate) use partners::Partners;
 pub use passwords::Passwords;
 pub use reach::Reach;
 pub use readiness::{Readiness, awaited_keys};
@@ -164,7 +164,7 @@ pub struct Spec {
     /// The way to find a write's effects: the plain commands that repeat it on another server.
     pub(crate) effect: Effect,
     /// The command's use of the keys that its values name.
-    pub(crate) links: Links,
+    pub(crate) partners: Partners,
     /// Whether the reply to these arguments can be as long as a value. Without this function, that
     /// holds for reads and for pops.
     pub(crate) has_long_reply: Option<fn(Args<'_>) -> bool>,

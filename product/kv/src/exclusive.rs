@@ -228,16 +228,16 @@ impl<'a> LockedKeys<'a> {
         }
         self.fetch_remote(state, &keys)?;
 
-        // `SORT` finds further keys in its data, and so does a command that follows links. If they
-        // are too many, the caller's own search for them refuses the command.
+        // `SORT` finds further keys in its data, and so does a command that follows partners. If
+        // they are too many, the caller's own search for them refuses the command.
         let database = args.database();
         let further = pattern_keys(state, args, self.now_ms, usize::MAX).into_iter().flatten();
         let further: Vec<Key> = further.map(|name| Key { database, name }).collect();
         self.make_local(state, &further)?;
 
         if spec.is_write() {
-            let links = further.into_iter().filter(|_| spec.may_write_links());
-            for key in keys.into_iter().chain(links) {
+            let partners = further.into_iter().filter(|_| spec.may_write_partners());
+            for key in keys.into_iter().chain(partners) {
                 self.add_to_write_set(state, key)?;
             }
         }

@@ -12,7 +12,7 @@
 //! A client may have closed meanwhile. Its reply is then dropped.
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::NEEDS_LINKS;
+use flotilla_kv::command::NEEDS_PARTNERS;
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
@@ -93,11 +93,11 @@ impl Clients {
         caller.end_metadata_change();
         let mut command = caller.client.take_command(place);
         // No shard has applied the command, so the node plans it again by the new map (P14), or
-        // with its links (P42).
+        // with its partners (P42).
         if starts_again(reply)
             && let Some(mut command) = command.take()
         {
-            command.needs_links = reply == NEEDS_LINKS;
+            command.needs_partners = reply == NEEDS_PARTNERS;
             return self.connections.replan(conn, place, command);
         }
         if self.searches.has_indexes && leaves_indexes(facts, command.as_ref(), reply) {

@@ -575,11 +575,11 @@ fn routing_key<'a>(
     caller: &'a Caller,
     spec: &Spec,
 ) -> Option<&'a [u8]> {
-    // The patterns of `SORT` may name keys of other shards, and so may links.
+    // The patterns of `SORT` may name keys of other shards, and so may partners.
     let is_fast_path = matches!(spec.route, Route::Keyed)
         && (spec.has_one_key() || is_read_in_one_shard(facts, spec, caller.client.args()))
         && spec.role != Role::Sort
-        && (!spec.may_use_links(caller.client.args()) || facts.data_shards.len() == 1)
+        && (!spec.may_use_partners(caller.client.args()) || facts.data_shards.len() == 1)
         && (caller.client.port_kind() == PortKind::Plain
             || CommandPlanner::of(facts, io, shards).is_well_routed(&caller.client, spec));
     if is_fast_path { caller.client.args().first() } else { None }

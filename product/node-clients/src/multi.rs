@@ -85,7 +85,7 @@ impl Clients {
         let mut queued = caller.client.queued().unwrap_or_default().iter();
         let publishes = queued.any(|it| matches!(it.spec.route, Route::Publish(_)));
         let mut queued = caller.client.queued().unwrap_or_default().iter();
-        let may_need_links = queued.any(|it| it.spec.may_write_links());
+        let may_need_partners = queued.any(|it| it.spec.may_write_partners());
         let session = (plan.is_watched() || publishes).then(|| caller.client.save_session());
         let mut started = Started { plan, conn, place };
         let is_provisional = self.execute_local_members(facts, io, backend, &mut started);
@@ -95,7 +95,7 @@ impl Clients {
         {
             caller.client.defer_session_change(place, session);
         }
-        if may_need_links {
+        if may_need_partners {
             // The transaction may start again, and no later command may overtake it (P42).
             self.connections.await_open_commands(conn);
         }

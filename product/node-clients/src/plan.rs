@@ -122,19 +122,22 @@ impl<'a> CommandPlanner<'a> {
             return Plan::Reply(NOT_FOUNDED.to_vec());
         };
         match spec.route {
-            Route::Keyed => {
-                self.with_links(self.plan_keyed(spec, client, args, map, pool), client, spec, args)
-            }
+            Route::Keyed => self.with_partners(
+                self.plan_keyed(spec, client, args, map, pool),
+                client,
+                spec,
+                args,
+            ),
             // The series of a label may lie in any shard, also for a cluster client.
             Route::EveryShard(merge @ Merge::Series) => {
                 let planner = Planner::of(self.facts, self.io, self.shards);
                 let mut requests = planner.to_every_shard(args, PortKind::Plain);
-                if requests.len() == 1 || !spec.reads_links(args) {
+                if requests.len() == 1 || !spec.reads_partners(args) {
                     return Plan::Requests(requests, Some(merge));
                 }
                 // An exclusive call runs the command once, on this node.
                 requests.truncate(1);
-                self.with_links(Plan::Requests(requests, None), client, spec, args)
+                self.with_partners(Plan::Requests(requests, None), client, spec, args)
             }
             Route::Meta => {
                 if let Some(error) = refusal_of_change(self.facts, &self.shards.growth, spec, args)
@@ -163,10 +166,10 @@ impl<'a> CommandPlanner<'a> {
         }
     }
 
-    /// Makes a command a call over several shards, if it may need links of other shards (P42).
-    fn with_links(self, mut plan: Plan, client: &Client, spec: &Spec, args: Args<'_>) -> Plan {
-        let is_call = (client.needs_links && spec.may_write_links())
-            || (spec.reads_links(args) && self.facts.data_shards.len() > 1);
+    /// Makes a command a call over several shards, if it may need partners of other shards (P42).
+    fn with_partners(self, mut plan: Plan, client: &Client, spec: &Spec, args: Args<'_>) -> Plan {
+        let is_call = (client.needs_partners && spec.may_write_partners())
+            || (spec.reads_partners(args) && self.facts.data_shards.len() > 1);
         if is_call && let Plan::Requests(requests, _) = &mut plan {
             requests.iter_mut().for_each(|request| request.spans_shards = true);
         }

@@ -106,7 +106,7 @@ impl Clients {
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, merge));
         }
         // A write that may start again holds the client's next commands back, so they join it.
-        let may_start_again = spec.may_write_links() && facts.data_shards.len() > 1;
+        let may_start_again = spec.may_write_partners() && facts.data_shards.len() > 1;
         let wants_batch =
             |it: &Caller| it.wants_batch() || (may_start_again && it.client.unread() > 0);
         if self.connections.get(conn).is_some_and(wants_batch)
@@ -210,14 +210,15 @@ impl Clients {
         };
         // A single request has the whole command. With parts, the client keeps a copy, to plan the
         // command again if keys move.
-        let place = if merge.is_some() || caller.changes_metadata() || spec.may_write_links() {
+        let place = if merge.is_some() || caller.changes_metadata() || spec.may_write_partners() {
             caller.client.defer_with_command()
         } else {
             caller.client.defer()
         };
-        let gather = if caller.changes_metadata() || (merge.is_none() && spec.may_write_links()) {
+        let gather = if caller.changes_metadata() || (merge.is_none() && spec.may_write_partners())
+        {
             // One request needs no merge. But only a gathered reply can wait until all nodes have a
-            // change of metadata, or start its command again with links.
+            // change of metadata, or start its command again with partners.
             let is_write = true;
             Some(Gather::of_request(place, is_write))
         } else {

@@ -10,7 +10,7 @@
 //! Invariant: a *refusal* is an error after which the command was not applied and never will be.
 //! Callers repeat commands and abort transactions on that ground.
 
-use flotilla_kv::command::NEEDS_LINKS;
+use flotilla_kv::command::NEEDS_PARTNERS;
 use flotilla_kv::execute::home_call::RESULT_NOT_STORED;
 use flotilla_resp::{encode, parse_i64};
 use flotilla_shard::ShardId;
@@ -22,7 +22,7 @@ pub const KEYS_MOVED: &[u8] =
 
 /// Whether a reply makes the node plan its command again.
 pub fn starts_again(reply: &[u8]) -> bool {
-    reply == KEYS_MOVED || reply == NEEDS_LINKS
+    reply == KEYS_MOVED || reply == NEEDS_PARTNERS
 }
 
 /// The reply to a request: from the shard, or from this node if the request has failed.

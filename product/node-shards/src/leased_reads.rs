@@ -253,7 +253,7 @@ fn keys_of<'a>(spec: &'a Spec, args: Args<'a>) -> Option<impl Iterator<Item = &'
         return None;
     }
     // A time series names further keys.
-    if spec.may_use_links(args) {
+    if spec.may_use_partners(args) {
         return None;
     }
     let keys = spec.keys(args).ok()?;

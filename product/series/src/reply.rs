@@ -58,9 +58,14 @@ impl Reply<'_> {
         }
     }
 
-    /// Writes the reply to `TS.INFO`. `has_link` tells whether a source or a destination exists.
+    /// Writes the reply to `TS.INFO`. `has_partner` tells whether a source or a destination exists.
     /// With the `key` of `DEBUG`, the reply also lists the chunks.
-    pub fn info(&mut self, series: &Series, has_link: &dyn Fn(&[u8]) -> bool, key: Option<&[u8]>) {
+    pub fn info(
+        &mut self,
+        series: &Series,
+        has_partner: &dyn Fn(&[u8]) -> bool,
+        key: Option<&[u8]>,
+    ) {
         let settings = &series.settings;
         let (len, first) = series.retained();
         let (memory_bytes, _) = (series as &dyn ModuleValue).bytes_and_digest();
@@ -80,12 +85,14 @@ impl Reply<'_> {
         }
         self.field("labels");
         self.labels(&mut series.labels(), Shown::All);
-        match series.source.as_ref().filter(|source| has_link(source)) {
+        match series.source.as_ref().filter(|source| has_partner(source)) {
             Some(source) => encode::bulk(self.field("sourceKey"), source),
             None => encode::null(self.field("sourceKey")),
         }
         self.field("rules");
-        self.rules(&series.rules.iter().filter(|it| has_link(&it.destination)).collect::<Vec<_>>());
+        self.rules(
+            &series.rules.iter().filter(|it| has_partner(&it.destination)).collect::<Vec<_>>(),
+        );
         self.integer("ignoreMaxTimeDiff", settings.ignored.0);
         encode::double(self.field("ignoreMaxValDiff"), settings.ignored.1);
         if let Some(key) = key {

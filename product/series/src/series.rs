@@ -224,7 +224,7 @@ impl Series {
     }
 
     /// The names of the source and of the destinations.
-    pub fn links(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn partners(&self) -> impl Iterator<Item = &[u8]> {
         self.source.iter().chain(self.rules.iter().map(|rule| &rule.destination)).map(|it| &**it)
     }
 

@@ -153,9 +153,9 @@ impl Arguments {
         filled.extend((0..words.len()).map(|at| self.argument(&mut draft, at)));
         let without_keys = encode(&filled);
         resolve(without_keys.as_args()).ok()?;
-        let has_links = spec.may_use_links(without_keys.as_args());
+        let has_partners = spec.may_use_partners(without_keys.as_args());
         let mut used =
-            if is_of_keyspace(spec) || has_key_patterns || has_links { ALL_KEYS } else { 0 };
+            if is_of_keyspace(spec) || has_key_patterns || has_partners { ALL_KEYS } else { 0 };
         if spec.has_keys() {
             for (at, _) in spec.keys(without_keys.as_args()).ok()? {
                 let key = self.key(preferred, used);

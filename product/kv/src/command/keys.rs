@@ -1,8 +1,8 @@
 //! Finds the key arguments of a request.
 //!
 //! Routing, locks and access control all rely on this list, so the list must have every key that
-//! the command's function uses. The exceptions are the keys of `SORT`'s patterns, links
-//! (`links.rs`), and those that a script does not declare.
+//! the command's function uses. The exceptions are the keys of `SORT`'s patterns, partners
+//! (`partners.rs`), and those that a script does not declare.
 //!
 //! A command's row in the table ([`Spec`]) gives the keys at fixed positions, as `first_key`,
 //! `last_key` and `key_step`. Its [`FurtherKeys`] describes the others, such as those after a
@@ -126,9 +126,9 @@ impl Spec {
     }
 
     /// Whether a request reads keys that are not among its arguments: those of `SORT`'s patterns,
-    /// or links.
+    /// or partners.
     pub fn reads_unnamed_keys(&self, args: Args<'_>) -> bool {
-        (self.role == Role::Sort && names_patterns(args)) || self.reads_links(args)
+        (self.role == Role::Sort && names_patterns(args)) || self.reads_partners(args)
     }
 
     /// The argument number of the last key at a fixed position, in a request of `argc` arguments; 0

@@ -6,7 +6,7 @@
 //! *templates*: rows from which other rows take the columns that they don't name.
 //!
 //! # Rules for a row
-//! - The row declares every key that the command changes, by its position or as a link. Routing,
+//! - The row declares every key that the command changes, by its position or as a partner. Routing,
 //!   locks and ACL checks trust the row.
 //! - `level` is the feature level from which the command exists. A client's node refuses the
 //!   command below that level, so no older replica meets the command in a log.
@@ -76,7 +76,7 @@ mod top_k;
 
 use crate::args::Args;
 use crate::command::{
-    Combine, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Links, Local, Passwords, Role,
+    Combine, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Partners, Passwords, Role,
     Route, Run, Shipping, Spec, Timeout,
 };
 
@@ -124,7 +124,7 @@ pub(crate) const NODE: Spec = Spec {
     passwords: Passwords::None,
     events: Events::None,
     effect: Effect::Command,
-    links: Links::None,
+    partners: Partners::None,
     key_flags_by_options: None,
     first_key: 0,
     last_key: 0,

@@ -93,7 +93,7 @@ impl LockedKeys<'_> {
         Ok(Handling::Answered)
     }
 
-    /// Makes all series local that a selection by labels may read, with their links if it needs
+    /// Makes all series local that a selection by labels may read, with their partners if it needs
     /// those.
     fn fetch_series(
         &mut self,
@@ -120,7 +120,7 @@ impl LockedKeys<'_> {
             names.iter().map(|name| Key { database, name: name.clone() }).collect()
         };
         self.make_local(state, &keys_of(&names))?;
-        if spec.reads_links(args) {
+        if spec.reads_partners(args) {
             let sources = names.iter().filter_map(|name| {
                 let source = &state.keyspace.series(database, name, self.now_ms)?.source;
                 source.as_deref().map(<[u8]>::to_vec)

@@ -266,9 +266,9 @@ impl<'a> WriteCall<'a> {
         self.writable.check(key)
     }
 
-    /// Lets the command use these links of its keys. It has checked that its scope has them.
-    pub(crate) fn allow_links(&mut self, links: Vec<Vec<u8>>) {
-        self.writable.extend(links);
+    /// Lets the command use these partners of its keys. It has checked that its scope has them.
+    pub(crate) fn allow_partners(&mut self, partners: Vec<Vec<u8>>) {
+        self.writable.extend(partners);
         self.has_several_slots = true;
     }
 

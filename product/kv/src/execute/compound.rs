@@ -32,7 +32,7 @@ pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
     let is_plain = spec.route == Route::Keyed
         && !matches!(spec.role, Role::Restore | Role::Move)
         && !spec.reads_unnamed_keys(args)
-        && !spec.may_write_links();
+        && !spec.may_write_partners();
     if is_plain { spec.only_key(args) } else { None }
 }
 

@@ -31,8 +31,8 @@ pub(super) enum WritableKeys<'a> {
     One(&'a [u8]),
     /// The keys are sorted.
     Several(Vec<&'a [u8]>),
-    /// The declared keys and their links, sorted.
-    Linked(Vec<Vec<u8>>),
+    /// The declared keys and their partners, sorted.
+    WithPartners(Vec<Vec<u8>>),
     /// A change was refused, and so are all later ones.
     Refused,
 }
@@ -67,15 +67,15 @@ impl<'a> WritableKeys<'a> {
     }
 
     /// Lets the write change these keys too.
-    pub(super) fn extend(&mut self, mut links: Vec<Vec<u8>>) {
+    pub(super) fn extend(&mut self, mut partners: Vec<Vec<u8>>) {
         match self {
-            Self::One(key) => links.push(key.to_vec()),
-            Self::Several(keys) => links.extend(keys.iter().map(|key| key.to_vec())),
-            Self::Linked(keys) => links.append(keys),
+            Self::One(key) => partners.push(key.to_vec()),
+            Self::Several(keys) => partners.extend(keys.iter().map(|key| key.to_vec())),
+            Self::WithPartners(keys) => partners.append(keys),
             Self::Any | Self::Refused => return,
         }
-        links.sort_unstable();
-        *self = Self::Linked(links);
+        partners.sort_unstable();
+        *self = Self::WithPartners(partners);
     }
 
     /// Fails unless the write may change this key.
@@ -94,7 +94,7 @@ impl<'a> WritableKeys<'a> {
             Self::Any => true,
             Self::One(only) => *only == key,
             Self::Several(keys) => keys.binary_search(&key).is_ok(),
-            Self::Linked(keys) => keys.binary_search_by(|it| it[..].cmp(key)).is_ok(),
+            Self::WithPartners(keys) => keys.binary_search_by(|it| it[..].cmp(key)).is_ok(),
             Self::Refused => false,
         };
         if !is_declared {

@@ -44,8 +44,8 @@ use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
 use super::groups::Group;
 use super::growth::{Excess, GrowthLimit};
-use super::links::may_write_links;
 use super::moves::Moves;
+use super::partners::may_write_partners;
 use super::pause::{InBatch, Place, Step};
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, Room, WHOLE_SHARD};
@@ -237,7 +237,7 @@ impl Execution<'_> {
         None
     }
 
-    /// Whether the group that `first` begins has a command that may need memory, or change links.
+    /// Whether the group that `first` begins has a command that may need memory, or partners.
     fn needs_checks<'a>(
         &self,
         first: ChunkCommand<'a>,
@@ -247,7 +247,7 @@ impl Execution<'_> {
         let next =
             |last: &ChunkCommand<'a>| if last.joined { Some(others.next()?.0) } else { None };
         let mut group = std::iter::successors(Some(first), next);
-        group.any(|it| (is_metered && may_need_memory(it.args)) || may_write_links(&it))
+        group.any(|it| (is_metered && may_need_memory(it.args)) || may_write_partners(&it))
     }
 
     /// Attributes the following changes of keys to this command, or to the group that it begins.

@@ -115,7 +115,7 @@ impl Execution<'_> {
             // Nothing is locked here, and the group locks nothing.
             let before = self.state.counters();
             if !self.refuses_skipped(group, sink)
-                && !self.refuses_links(group, None, sink)
+                && !self.refuses_partners(group, None, sink)
                 && !self.execute_within_memory(group, sink)
             {
                 self.queue_for_memory(group, sender, sink);
@@ -245,7 +245,7 @@ impl Execution<'_> {
         // Keys may have moved while the group was waiting.
         if self.refuses_outdated(group, sink)
             || self.refuses_skipped(group, sink)
-            || self.refuses_links(group, Some(&request.locks), sink)
+            || self.refuses_partners(group, Some(&request.locks), sink)
         {
             return;
         }

@@ -224,16 +224,16 @@ pub(super) fn locks_of(
                 .filter(|it| owned.has_key(slot_of(it), it));
             keys.extend(declared.map(|key| keyspace.locked_key(slot_of(key).0, key)));
         }
-        if spec.may_write_links() {
-            let links = spec.all_links(keyspace, *args).into_iter();
-            let links = links.filter(|link| owned.has_key(slot_of(link), link));
-            keys.extend(links.map(|link| keyspace.locked_key(slot_of(link).0, link)));
-            // A series may get a further link while the write waits. In a cluster of one shard, the
-            // client's later commands would overtake a write that is refused for that.
+        if spec.may_write_partners() {
+            let partners = spec.all_partners(keyspace, *args).into_iter();
+            let partners = partners.filter(|partner| owned.has_key(slot_of(partner), partner));
+            keys.extend(partners.map(|partner| keyspace.locked_key(slot_of(partner).0, partner)));
+            // A series may get a further partner while the write waits. In a cluster of one shard,
+            // the client's later commands would overtake a write that is refused for that.
             whole |= owned.is_full();
         }
         if spec.reads_unnamed_keys(*args) {
-            // `SORT` with a pattern may read any key, and so may a read of links.
+            // `SORT` with a pattern may read any key, and so may a read of partners.
             whole = true;
             // A dry run restores only the listed keys, so the destination must be among them.
             let named = spec

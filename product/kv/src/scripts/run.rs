@@ -642,7 +642,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         if let Some((database, key)) = key_in_other_database_at(args, self.entry_level()) {
             self.admit(database, key);
         }
-        if spec.reads_unnamed_keys(args) || spec.may_write_links() {
+        if spec.reads_unnamed_keys(args) || spec.may_write_partners() {
             let now_ms = self.host.now_ms;
             for key in all_pattern_keys(self.host.state, args, now_ms)? {
                 self.admit(database, &key);
@@ -715,7 +715,7 @@ fn parsed_bytes(reply: &[u8]) -> usize {
     2 * reply.len() + values * size_of::<Value>()
 }
 
-/// The keys that a command names by patterns, or needs as links; `None` if their search would
+/// The keys that a command names by patterns, or needs as partners; `None` if their search would
 /// process more than `elements` elements, or their list would be too large. The list counts against
 /// the memory of the running request.
 pub fn pattern_keys(
@@ -726,8 +726,8 @@ pub fn pattern_keys(
 ) -> Option<Vec<Vec<u8>>> {
     let Some(spec) = entry_of(args) else { return Some(Vec::new()) };
     if spec.role != Role::Sort || !spec.reads_unnamed_keys(args) {
-        let links = spec.needed_links(&state.keyspace, args, now_ms);
-        return Some(links.into_iter().map(<[u8]>::to_vec).collect());
+        let partners = spec.needed_partners(&state.keyspace, args, now_ms);
+        return Some(partners.into_iter().map(<[u8]>::to_vec).collect());
     }
     set_level(state.context.level);
     state.within_memory(|it| with_limit(elements, || sort::named_keys(&it.keyspace, args, now_ms)))

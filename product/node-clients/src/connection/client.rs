@@ -74,8 +74,8 @@ pub struct Client {
     pub(super) encoding: Encoding,
     /// The number of replies still to suppress for `CLIENT REPLY SKIP`.
     pub(super) skipped: u8,
-    /// Whether the current command starts again because it needs links of other shards (P42).
-    pub(crate) needs_links: bool,
+    /// Whether the current command starts again because it needs partners of other shards (P42).
+    pub(crate) needs_partners: bool,
     /// The expected size of a reply from the shards, bytes: a maximum that decays by a quarter with
     /// each reply.
     pub(super) expected_bytes: usize,
@@ -139,7 +139,7 @@ impl Client {
             replies: Replies::default(),
             encoding: Encoding::default(),
             skipped: 0,
-            needs_links: false,
+            needs_partners: false,
             expected_bytes: EXPECTED_INITIAL_BYTES,
             scratch: Vec::new(),
             transaction: Transaction::default(),

@@ -17,7 +17,7 @@
 //! Another refusal or map takes a restarting client back to draining.
 //!
 //! The commands of a batch that has failed as a whole start again in the same way, one by one. So
-//! does a command that needs links of other shards (P42).
+//! does a command that needs partners of other shards (P42).
 //!
 //! A command starts again on the usual path, which reads the client's current command. So
 //! `restarts.rs` calls [`Connections::next_replan`], which swaps the refused command into the
@@ -82,7 +82,7 @@ struct Current {
     watch: Watch,
     encoding: Encoding,
     skipped: u8,
-    needs_links: bool,
+    needs_partners: bool,
 }
 
 impl Current {
@@ -98,7 +98,7 @@ impl Current {
         swap(&mut self.watch, &mut client.watch);
         swap(&mut self.encoding, &mut client.encoding);
         swap(&mut self.skipped, &mut client.skipped);
-        swap(&mut self.needs_links, &mut client.needs_links);
+        swap(&mut self.needs_partners, &mut client.needs_partners);
     }
 }
 
@@ -184,7 +184,7 @@ impl Connections {
             watch: command.watch.take().map_or_else(|| Watch::new(conn.0), |watch| *watch),
             encoding: tail.encoding,
             skipped: 0,
-            needs_links: command.needs_links,
+            needs_partners: command.needs_partners,
         };
         current.swap_with(client);
         Replan::Restart(spec, Box::new(Restart { place, tail, command, current }))

@@ -29,8 +29,8 @@ pub struct StartedCommand {
     /// The client's watch as a `WATCH` or an `EXEC` has found it, so that the command can start
     /// again.
     pub(super) watch: Option<Box<Watch>>,
-    /// Whether a shard has refused the command for its links.
-    pub(crate) needs_links: bool,
+    /// Whether a shard has refused the command for its partners.
+    pub(crate) needs_partners: bool,
 }
 
 impl StartedCommand {
@@ -119,6 +119,6 @@ impl Client {
     /// A command of this client with these arguments.
     pub fn started(&self, args: ArgsBuf) -> StartedCommand {
         let identity = self.session.identity.clone();
-        StartedCommand { args, queued: Vec::new(), identity, watch: None, needs_links: false }
+        StartedCommand { args, queued: Vec::new(), identity, watch: None, needs_partners: false }
     }
 }

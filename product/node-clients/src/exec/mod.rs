@@ -211,14 +211,15 @@ impl ExecPlanner<'_> {
     fn must_lock_all(&self, Draft { requests, has_scripts, lists, flushes, .. }: &Draft) -> bool {
         let Self { facts, client, .. } = *self;
         let mut queued = client.queued().unwrap_or_default().iter();
-        let may_use_links = |it: &Request| {
-            it.spans_shards && entry_of(it.args()).is_some_and(|spec| spec.may_use_links(it.args()))
+        let may_use_partners = |it: &Request| {
+            it.spans_shards
+                && entry_of(it.args()).is_some_and(|spec| spec.may_use_partners(it.args()))
         };
-        let has_links = requests.iter().any(may_use_links);
+        let has_partners = requests.iter().any(may_use_partners);
         (*lists || *flushes)
-            && (client.port_kind() == PortKind::Plain || has_links)
+            && (client.port_kind() == PortKind::Plain || has_partners)
             && (facts.data_shards.len() > 1
-                || has_links
+                || has_partners
                 || requests.iter().any(|it| it.shard == META))
             && (*has_scripts
                 || (*lists && *flushes)

@@ -16,7 +16,7 @@ use flotilla_shard::slot_of;
 use smallvec::SmallVec;
 
 use crate::args::Args;
-use crate::command::{NEEDS_LINKS, Spec};
+use crate::command::{NEEDS_PARTNERS, Spec};
 use crate::execute::{Failure, Lookup};
 use crate::scope::Scope;
 
@@ -50,24 +50,24 @@ fn existing<'a>(call: &'a impl Lookup, key: &[u8]) -> Result<&'a Series, Failure
     call.module(key).map_err(|_| WRONG_TYPE)?.ok_or(NO_KEY)
 }
 
-/// The series at a key of any slot, such as a link; `None` if the key has no series.
-fn linked<'a>(call: &'a impl Lookup, database: u8, key: &[u8]) -> Option<&'a Series> {
+/// The series at a key of any slot, such as a partner; `None` if the key has no series.
+fn series_at<'a>(call: &'a impl Lookup, database: u8, key: &[u8]) -> Option<&'a Series> {
     call.keyspace().series(database, key, call.now_ms())
 }
 
 /// Whether the two ends of a rule agree.
 fn has_rule(call: &impl Lookup, database: u8, source: &[u8], destination: &[u8]) -> bool {
-    linked(call, database, source).is_some_and(|it| it.rule(destination).is_some())
-        && linked(call, database, destination)
+    series_at(call, database, source).is_some_and(|it| it.rule(destination).is_some())
+        && series_at(call, database, destination)
             .is_some_and(|it| it.source.as_deref() == Some(source))
 }
 
-/// Fails unless the command has all links of a series at hand. A link of another shard would look
-/// absent here.
-fn check_links(scope: &Scope<'_>, series: &Series) -> Result<(), Failure> {
-    if series.links().all(|link| scope.owned.has_key(slot_of(link), link)) {
+/// Fails unless the command has all partners of a series at hand. A partner of another shard would
+/// look absent here.
+fn check_partners(scope: &Scope<'_>, series: &Series) -> Result<(), Failure> {
+    if series.partners().all(|partner| scope.owned.has_key(slot_of(partner), partner)) {
         return Ok(());
     }
     // Without the leading `-` and the final CRLF.
-    Err(Failure::Text(&NEEDS_LINKS[1..NEEDS_LINKS.len() - 2]))
+    Err(Failure::Text(&NEEDS_PARTNERS[1..NEEDS_PARTNERS.len() - 2]))
 }

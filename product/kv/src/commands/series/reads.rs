@@ -3,7 +3,9 @@
 use flotilla_series::reply::{Reply, SAMPLE_BYTES_MIN};
 use flotilla_series::{Budget, Exhausted, Sample, Series, request};
 
-use super::{SAMPLES_PER_ELEMENT, check_links, existing, failure, has_rule, linked, words_of};
+use super::{
+    SAMPLES_PER_ELEMENT, check_partners, existing, failure, has_rule, series_at, words_of,
+};
 use crate::execute::{Failure, ReadCall, check_work, record_work, reply_max, work_max};
 
 /// `TS.GET key [LATEST]`
@@ -50,13 +52,14 @@ pub(super) fn info(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     }
     let key = call.arg(1);
     let series = existing(call, key)?;
-    check_links(call.scope, series)?;
+    check_partners(call.scope, series)?;
     check_work(series.samples_to_describe() / SAMPLES_PER_ELEMENT + series.rules.len().pow(2))?;
     let database = call.args.database();
-    let has_link =
-        |link: &[u8]| has_rule(call, database, key, link) || has_rule(call, database, link, key);
+    let has_partner = |partner: &[u8]| {
+        has_rule(call, database, key, partner) || has_rule(call, database, partner, key)
+    };
     let is_debug = call.args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"debug"));
-    reply(call, out, |reply| reply.info(series, &has_link, is_debug.then_some(key)))
+    reply(call, out, |reply| reply.info(series, &has_partner, is_debug.then_some(key)))
 }
 
 /// The open bucket of the rule into a series.
@@ -66,8 +69,8 @@ pub(super) fn latest(
     series: &Series,
 ) -> Result<Option<Sample>, Failure> {
     let Some(source) = &series.source else { return Ok(None) };
-    check_links(call.scope, series)?;
-    Ok(linked(call, call.args.database(), source).and_then(|source| source.rule(key)?.latest()))
+    check_partners(call.scope, series)?;
+    Ok(series_at(call, call.args.database(), source).and_then(|source| source.rule(key)?.latest()))
 }
 
 /// Runs a read within the limits on work and on the reply, and counts its work.

@@ -9,7 +9,9 @@ use flotilla_series::{Change, Compaction, Rule, Series, request};
 use flotilla_shard::slot_of;
 
 use super::writes::text;
-use super::{SAMPLES_PER_ELEMENT, check_links, existing, failure, has_rule, linked, words_of};
+use super::{
+    SAMPLES_PER_ELEMENT, check_partners, existing, failure, has_rule, series_at, words_of,
+};
 use crate::execute::memory::reserve_shared;
 use crate::execute::{Failure, Lookup, WriteCall, check_work, reserve};
 use crate::feed::Tag;
@@ -68,10 +70,11 @@ pub(super) fn delete(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     Ok(())
 }
 
-/// Whether a rule leads into a series. Fails unless the series exists, and has its links at hand.
+/// Whether a rule leads into a series. Fails unless the series exists, and has its partners at
+/// hand.
 fn has_source(call: &mut WriteCall<'_>, key: &[u8]) -> Result<bool, Failure> {
     existing(call, key)?;
-    open_links(call, &[key])?;
+    open_partners(call, &[key])?;
     let source = existing(call, key)?.source.as_ref();
     Ok(source.is_some_and(|source| has_rule(call, call.args.database(), source, key)))
 }
@@ -79,43 +82,43 @@ fn has_source(call: &mut WriteCall<'_>, key: &[u8]) -> Result<bool, Failure> {
 /// The destinations that still name a series as their source.
 pub(super) fn live_destinations(call: &WriteCall<'_>, key: &[u8]) -> Vec<Box<[u8]>> {
     let database = call.args.database();
-    let rules = linked(call, database, key).into_iter().flat_map(|series| &series.rules);
+    let rules = series_at(call, database, key).into_iter().flat_map(|series| &series.rules);
     let names_key = |rule: &&Rule| {
-        linked(call, database, &rule.destination)
+        series_at(call, database, &rule.destination)
             .is_some_and(|it| it.source.as_deref() == Some(key))
     };
     rules.filter(names_key).map(|rule| rule.destination.clone()).collect()
 }
 
-/// Lets the command change the links of these series, and reserves for that.
-pub(super) fn open_links(call: &mut WriteCall<'_>, keys: &[&[u8]]) -> Result<(), Failure> {
+/// Lets the command change the partners of these series, and reserves for that.
+pub(super) fn open_partners(call: &mut WriteCall<'_>, keys: &[&[u8]]) -> Result<(), Failure> {
     if keys.is_empty() {
         return Ok(());
     }
     let database = call.args.database();
-    let mut links = Vec::new();
-    for series in keys.iter().filter_map(|key| linked(call, database, key)) {
-        check_links(call.scope, series)?;
+    let mut partners = Vec::new();
+    for series in keys.iter().filter_map(|key| series_at(call, database, key)) {
+        check_partners(call.scope, series)?;
         // A revised bucket encodes a chunk of its destination again, and a deletion does so thrice.
-        let chunks = series.links().filter_map(|link| linked(call, database, link));
+        let chunks = series.partners().filter_map(|partner| series_at(call, database, partner));
         let decoded: usize = chunks.map(Series::samples_to_revise).sum();
         check_work(decoded / SAMPLES_PER_ELEMENT + series.rules.len().pow(2))?;
         reserve_shared(series.rules.len() * Series::GROWTH_BYTES_MAX)?;
-        links.extend(series.links().map(<[u8]>::to_vec));
+        partners.extend(series.partners().map(<[u8]>::to_vec));
     }
     // The receiver of a move could not replay the command, since it may lack some of these keys.
-    for key in keys.iter().copied().chain(links.iter().map(Vec::as_slice)) {
+    for key in keys.iter().copied().chain(partners.iter().map(Vec::as_slice)) {
         let at = call.state.keyspace.table(slot_of(key), database);
         if let Some(feeds) = call.state.keyspace.feeds_mut() {
             feeds.resend(at, key);
         }
     }
-    call.allow_links(links);
+    call.allow_partners(partners);
     Ok(())
 }
 
 /// Applies the changes that the rules of a series have made, and drops the rules that have lost
-/// their destinations. The command has opened the links of that series.
+/// their destinations. The command has opened the partners of that series.
 pub(super) fn compact(
     call: &mut WriteCall<'_>,
     key: &[u8],
@@ -145,7 +148,7 @@ pub(super) fn compact(
 
 /// Records the change of a destination, once that has all changes of the command.
 fn record_change(call: &mut WriteCall<'_>, key: &[u8], change: &Change) {
-    let oldest = linked(call, call.args.database(), key).map_or(0, Series::oldest);
+    let oldest = series_at(call, call.args.database(), key).map_or(0, Series::oldest);
     match *change {
         Change::Remove(from, to) => {
             record(call, key, || vec!["TS.DEL".into(), key.into(), text(from), text(to)]);

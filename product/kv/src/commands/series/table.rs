@@ -6,7 +6,7 @@ use flotilla_series::request::Verb;
 
 use super::{reads, rules, selections, writes};
 use crate::command::{
-    Category, Combine, Effect, Event, Events, Family, Flag, KeyFlag, Links, Merge, Role, Route,
+    Category, Combine, Effect, Event, Events, Family, Flag, KeyFlag, Merge, Partners, Role, Route,
     Run, Spec,
 };
 use crate::commands::{NODE, READ, has_word};
@@ -20,7 +20,7 @@ const READ_SERIES: Spec = Spec {
     categories: &[Category::Read, Category::TimeSeries, Category::Slow],
     since: "1.0.0",
     replies_by_protocol: true,
-    links: Links::Read(|args| has_word(args, 2, "latest")),
+    partners: Partners::Read(|args| has_word(args, 2, "latest")),
     ..READ
 };
 
@@ -29,7 +29,7 @@ const WRITE_SERIES: Spec = Spec {
     key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
     categories: &[Category::Write, Category::TimeSeries, Category::Slow],
     replies_by_protocol: false,
-    links: Links::None,
+    partners: Partners::None,
     ..READ_SERIES
 };
 
@@ -37,7 +37,7 @@ const WRITE_SERIES: Spec = Spec {
 const WRITE_SAMPLES: Spec = Spec {
     effect: Effect::Reported,
     complexity: "O(R) in the number of rules; an earlier sample also costs its chunk and buckets",
-    links: Links::Write(writes::add_needs_links),
+    partners: Partners::Write(writes::add_needs_partners),
     events: Events::Each(Event::Change("ts.add")),
     ..WRITE_SERIES
 };
@@ -48,7 +48,7 @@ const INCREMENT: Spec = Spec {
         [CHUNK_SIZE size] [DUPLICATE_POLICY policy] [IGNORE maxTimeDiff maxValDiff] \
         [LABELS label value [label value ...]]",
     difference: "Refuses a negative timestamp, and creates no series after an error.",
-    links: Links::Write(writes::increment_needs_links),
+    partners: Partners::Write(writes::increment_needs_partners),
     ..WRITE_SAMPLES
 };
 
@@ -70,7 +70,7 @@ const SELECT: Spec = Spec {
     since: READ_SERIES.since,
     replies_by_protocol: true,
     route: Route::EveryShard(Merge::Series),
-    links: Links::Read(|args| has_word(args, 1, "latest")),
+    partners: Partners::Read(|args| has_word(args, 1, "latest")),
     complexity: "O(N) in the number of series that pass the rarest condition",
     run: Run::Read(selections::select),
     ..NODE
@@ -129,7 +129,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "sourcekey destkey AGGREGATION aggregator bucketDuration [alignTimestamp]",
         difference: "Declares both keys. `RENAME` of either key ends the rule, and `RESTORE` of \
             both keeps it.",
-        links: Links::Write(|_, _, _| true),
+        partners: Partners::Write(|_, _, _| true),
         run: Run::Write(rules::create),
         events: Events::ByArguments(|_, at| {
             Event::Change(if at == 1 { "ts.createrule:src" } else { "ts.createrule:dest" })
@@ -152,7 +152,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.6.0",
         complexity: "O(N) in the number of chunks in the range",
         difference: "May count other samples beyond the retention than Redis.",
-        links: Links::Write(|series, _, _| !series.rules.is_empty()),
+        partners: Partners::Write(|series, _, _| !series.rules.is_empty()),
         run: Run::Write(writes::delete),
         events: Events::Each(Event::Change("ts.del")),
         ..WRITE_SAMPLES
@@ -190,7 +190,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the settings, the rules and the size of a series.",
         syntax: "key [DEBUG]",
         difference: "`memoryUsage`, `chunkCount` and `Chunks` describe Flotilla's own chunks.",
-        links: Links::Read(|_| true),
+        partners: Partners::Read(|_| true),
         run: Run::Read(reads::info),
         ..READ_SERIES
     },
@@ -235,7 +235,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Lists the series with certain labels.",
         syntax: "filter [filter ...]",
         difference: "Lists only the series of the selected database.",
-        links: Links::None,
+        partners: Partners::None,
         role: Role::SelectSeries(Verb::Names),
         ..SELECT
     },

@@ -8,7 +8,7 @@ use flotilla_resp::encode;
 use flotilla_series::request::{self, Options};
 use flotilla_series::{Compaction, DuplicatePolicy, Error, Sample, Series};
 
-use super::rules::{compact, live_destinations, open_links, record};
+use super::rules::{compact, live_destinations, open_partners, record};
 use super::{SAMPLES_PER_ELEMENT, WRONG_TYPE, existing, failure, words_of};
 use crate::execute::memory::reserve_shared;
 use crate::execute::{Failure, Lookup, WriteCall, check_work, reserve, reserve_reply};
@@ -117,7 +117,7 @@ pub(super) fn add_many(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
         .collect();
     reserve_reply(samples.len() * RESULT_BYTES_MAX)?;
     let sources = prepare_many(call, &samples)?;
-    open_links(call, &sources)?;
+    open_partners(call, &sources)?;
 
     encode::array_header(out, samples.len());
     let mut compactions: BTreeMap<&[u8], _> =
@@ -139,7 +139,7 @@ pub(super) fn add_many(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
             Err(error) => encode::error(out, error),
         }
     }
-    assert!(none.is_empty(), "only a series with open links compacts");
+    assert!(none.is_empty(), "only a series with open partners compacts");
     compactions.into_iter().try_for_each(|(key, compactions)| compact(call, key, compactions))
 }
 
@@ -151,7 +151,7 @@ pub(super) fn delete(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     check_work(series.samples_to_delete(from, to) / SAMPLES_PER_ELEMENT)?;
     let has_rules = !series.rules.is_empty();
     if has_rules {
-        open_links(call, &[key])?;
+        open_partners(call, &[key])?;
         let live = live_destinations(call, key);
         existing(call, key)?.check_deletion(from, &live).map_err(failure(call.spec))?;
     }
@@ -164,12 +164,12 @@ pub(super) fn delete(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
 }
 
 /// Whether `TS.ADD`, or a triple of `TS.MADD`, may change a destination.
-pub(super) fn add_needs_links(series: &Series, words: &[&[u8]], now_ms: u64) -> bool {
+pub(super) fn add_needs_partners(series: &Series, words: &[&[u8]], now_ms: u64) -> bool {
     request::timestamp(words[0], now_ms).is_ok_and(|time| series.may_compact(time))
 }
 
 /// Whether `TS.INCRBY` or `TS.DECRBY` may change a destination.
-pub(super) fn increment_needs_links(series: &Series, words: &[&[u8]], now_ms: u64) -> bool {
+pub(super) fn increment_needs_partners(series: &Series, words: &[&[u8]], now_ms: u64) -> bool {
     request::increment_time(&words[1..], now_ms).is_ok_and(|time| series.may_compact(time))
 }
 
@@ -253,7 +253,7 @@ fn add_to(
     compacts: bool,
 ) -> Result<u64, Failure> {
     if compacts {
-        open_links(call, &[key])?;
+        open_partners(call, &[key])?;
     }
     let mut compactions: Vec<Compaction> = Vec::new();
     let on_error = failure(call.spec);

@@ -1,5 +1,5 @@
-//! Refuses a command group that may change a [link](crate::command::NEEDS_LINKS) which this shard
-//! can't vouch for (P42).
+//! Refuses a command group that may change a [partner](crate::command::NEEDS_PARTNERS) which this
+//! shard can't vouch for (P42).
 //!
 //! A group must not fail halfway, so the shard decides before the first command, by the state
 //! before the group. The session records the refusal: a resent group must not run after its origin
@@ -10,24 +10,24 @@ use flotilla_shard::slot_of;
 use super::answers::AnswerSink;
 use super::batch::Execution;
 use super::groups::Group;
-use crate::command::{NEEDS_LINKS, Spec, entry_of};
+use crate::command::{NEEDS_PARTNERS, Spec, entry_of};
 use crate::entry::ChunkCommand;
 use crate::transactions::LockSet;
 
 impl Execution<'_> {
-    /// Refuses a group that needs a link outside this shard, or outside the group's `locks`. These
-    /// are `None` if no key is locked. Returns whether the group was refused.
+    /// Refuses a group that needs a partner outside this shard, or outside the group's `locks`.
+    /// These are `None` if no key is locked. Returns whether the group was refused.
     #[inline]
-    pub(super) fn refuses_links(
+    pub(super) fn refuses_partners(
         &mut self,
         group: &Group<'_>,
         locks: Option<&LockSet>,
         sink: &mut AnswerSink<'_>,
     ) -> bool {
-        let is_refused = group.iter().any(may_write_links) && !self.has_links(group, locks);
+        let is_refused = group.iter().any(may_write_partners) && !self.has_partners(group, locks);
         if is_refused {
             for command in group {
-                let refusal = |out: &mut Vec<u8>| out.extend_from_slice(NEEDS_LINKS);
+                let refusal = |out: &mut Vec<u8>| out.extend_from_slice(NEEDS_PARTNERS);
                 let outcome =
                     self.reply_without_executing(command, refusal, &mut sink.answers.bytes);
                 sink.report(command.seq, outcome);
@@ -36,8 +36,8 @@ impl Execution<'_> {
         is_refused
     }
 
-    /// Whether the group may change all links that it needs.
-    fn has_links(&self, group: &Group<'_>, locks: Option<&LockSet>) -> bool {
+    /// Whether the group may change all partners that it needs.
+    fn has_partners(&self, group: &Group<'_>, locks: Option<&LockSet>) -> bool {
         let keyspace = &self.state.keyspace;
         let is_at_hand = |key: &[u8]| {
             let slot = slot_of(key);
@@ -45,16 +45,16 @@ impl Execution<'_> {
                 |locks: &LockSet| locks.whole || locks.has(keyspace.locked_key(slot.0, key));
             self.ownership.owned.has_key(slot, key) && locks.is_none_or(is_locked)
         };
-        let mut may_have_new_links = false;
+        let mut may_have_new_partners = false;
         for ChunkCommand { args, .. } in group {
             let Some(spec) = entry_of(*args) else { continue };
-            if spec.may_write_links() {
-                let links = spec.needed_links(keyspace, *args, self.clock_ms);
-                if may_have_new_links || !links.into_iter().all(is_at_hand) {
+            if spec.may_write_partners() {
+                let partners = spec.needed_partners(keyspace, *args, self.clock_ms);
+                if may_have_new_partners || !partners.into_iter().all(is_at_hand) {
                     return false;
                 }
             }
-            may_have_new_links |= spec.may_place_links();
+            may_have_new_partners |= spec.may_place_partners();
         }
         true
     }
@@ -62,8 +62,8 @@ impl Execution<'_> {
 
 /// Whether a command may change keys that it does not name.
 #[inline]
-pub(super) fn may_write_links(command: &ChunkCommand<'_>) -> bool {
-    entry_of(command.args).is_some_and(Spec::may_write_links)
+pub(super) fn may_write_partners(command: &ChunkCommand<'_>) -> bool {
+    entry_of(command.args).is_some_and(Spec::may_write_partners)
 }
 
 #[cfg(test)]
@@ -125,24 +125,24 @@ mod tests {
     }
 
     fn refusals(count: usize) -> Vec<String> {
-        vec![String::from_utf8_lossy(NEEDS_LINKS).into_owned(); count]
+        vec![String::from_utf8_lossy(NEEDS_PARTNERS).into_owned(); count]
     }
 
     #[test]
-    fn group_changes_the_links_of_its_own_shard() {
+    fn group_changes_the_partners_of_its_own_shard() {
         let replies = run(&mut machine(), &["TS.ADD {a} 10 1", "TS.GET {a}sum"]);
         assert_eq!(replies, [":10\r\n", "*2\r\n:0\r\n,5\r\n"]);
     }
 
     #[test]
-    fn only_a_write_that_needs_a_foreign_link_is_refused_with_its_whole_group() {
+    fn only_a_write_that_needs_a_foreign_partner_is_refused_with_its_whole_group() {
         let mut machine = machine();
         add_foreign_rule(&mut machine);
         assert_eq!(run(&mut machine, &["TS.ADD {a} 3 1", "TS.ADD {a} 4 1"]), [":3\r\n", ":4\r\n"]);
         let before = machine.state.keyspace.digest();
         assert_eq!(run(&mut machine, &["TS.ADD {a} 10 1"]), refusals(1));
         assert_eq!(run(&mut machine, &["SET {a}x 1", "TS.ADD {a} 10 1"]), refusals(2));
-        // The copy would bring links that the shard has not seen before the group.
+        // The copy would bring partners that the shard has not seen before the group.
         assert_eq!(run(&mut machine, &["COPY {a} {a}x", "TS.ADD {a}x 10 1"]), refusals(2));
         assert_eq!(machine.state.keyspace.digest(), before);
     }
