@@ -236,11 +236,8 @@ fn range(random: &mut Random, command: &mut Command, now: u32) {
         random.maybe(20, command, &["ALIGN start", "ALIGN +", "ALIGN 3", "ALIGN 1007"]);
         command.arg("AGGREGATION").arg(random.word(AGGREGATORS)).arg(random.word(DURATIONS));
         random.maybe(20, command, &["BUCKETTIMESTAMP -", "BUCKETTIMESTAMP ~", "BUCKETTIMESTAMP +"]);
-        // Redis overwrites its own memory with the empty buckets of a reverse range. Those of `twa`
-        // crash it beside a filter, and some get lost beside `LATEST`.
-        let has_option =
-            ["FILTER_BY_TS", "FILTER_BY_VALUE", "LATEST"].iter().any(|it| command.has(it));
-        if !command.name().contains("REV") && !(command.has("twa") && has_option) {
+        // The empty buckets of a reverse range, and those of `twa`, can crash Redis.
+        if !command.name().contains("REV") && !command.has("twa") {
             random.maybe(35, command, &["EMPTY"]);
         }
     }
