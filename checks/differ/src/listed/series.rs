@@ -5,7 +5,7 @@ use flotilla_resp::Value;
 use super::{Exchange, Rule};
 use crate::reply::{entry_mut, number, visit_both};
 
-/// The rounding of a time-weighted average stays below this share of the value, or of 1.
+/// The rounding stays below this share of the value, or of 1.
 const ROUNDING_MAX: f64 = 1e-9;
 
 pub(super) const RULES: &[Rule] = &[
@@ -21,8 +21,8 @@ pub(super) const RULES: &[Rule] = &[
         last_sample,
     ),
     Rule::adjusting(
-        "rounding of twa",
-        "A time-weighted average may differ in its last digits.",
+        "rounding",
+        "A time-weighted average, or the value of a group, may differ in its last digits.",
         rounding,
     ),
     Rule::excusing(
@@ -35,8 +35,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::adjusting(
         "reverse ranges with LATEST",
-        "A reverse aggregation with `LATEST` has its samples also if the open bucket lies behind \
-         the range. Redis then returns none.",
+        "A reverse range with `LATEST` has the samples of the forward one. Beside an aggregation \
+         or a filter, Redis sometimes returns none.",
         reverse_latest,
     ),
 ];
@@ -105,8 +105,8 @@ fn first(value: &Value) -> &Value {
 
 fn reverse_latest(exchange: &mut Exchange<'_>) {
     let Exchange { command, ours, theirs, .. } = exchange;
-    let end = command.text(if command.is("TS.REVRANGE") { 3 } else { 2 });
-    let has_options = command.has("LATEST") && command.has("AGGREGATION") && end != "+";
+    let options = ["AGGREGATION", "FILTER_BY_TS", "FILTER_BY_VALUE"];
+    let has_options = command.has("LATEST") && options.iter().any(|it| command.has(it));
     if !command.name().contains("REV") || !has_options {
         return;
     }
@@ -119,7 +119,8 @@ fn reverse_latest(exchange: &mut Exchange<'_>) {
 
 fn rounding(exchange: &mut Exchange<'_>) {
     let Exchange { command, earlier, ours, theirs, .. } = exchange;
-    if !command.has("twa") && !earlier.iter().any(|it| it.is("TS.CREATERULE") && it.has("twa")) {
+    let has_weighted_rule = earlier.iter().any(|it| it.is("TS.CREATERULE") && it.has("twa"));
+    if !command.has("twa") && !command.has("GROUPBY") && !has_weighted_rule {
         return;
     }
     visit_both("", ours, theirs, &mut |_, ours, theirs| {
