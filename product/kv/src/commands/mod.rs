@@ -67,11 +67,11 @@ mod scripting;
 pub(crate) mod search;
 mod server;
 mod set;
-#[cfg(test)]
-mod sketch_tests;
 mod sorted_set;
 mod suggestion;
 mod t_digest;
+#[cfg(test)]
+mod tests;
 mod top_k;
 
 use crate::args::Args;

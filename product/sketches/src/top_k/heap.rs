@@ -1,7 +1,7 @@
 //! The listed items of a top-k list: a binary heap with the lowest count at its root.
 //!
 //! An *entry* of the heap names the *slot* that has its item, so entries move without their items.
-//! The pieces have an array of `k` entries, and then one piece for each *group* of slots. All
+//! The pieces have an array of `k` entries, and then one piece for each group of slots. All
 //! numbers have 4 bytes, and are little-endian.
 //!
 //! | part | contents |
