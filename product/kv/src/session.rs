@@ -139,9 +139,13 @@ impl Sessions {
         if session.apply_head(head) { Admission::Session(session) } else { Admission::Void }
     }
 
-    /// The bytes of all recorded replies.
+    /// The memory of all recorded replies, and of the lists that a burst has enlarged, bytes.
     pub(crate) fn all_reply_bytes(&self) -> usize {
-        self.nodes.values().flat_map(|node| node.lanes.values()).map(Session::reply_bytes).sum()
+        let bytes_of = |session: &Session| {
+            let further_records = session.records.capacity().saturating_sub(KEPT_COMMANDS);
+            session.reply_bytes + further_records * size_of::<(u64, Record)>()
+        };
+        self.nodes.values().flat_map(|node| node.lanes.values()).map(bytes_of).sum()
     }
 
     /// The lowest incarnation of a node that may still write, if the node is known.
@@ -277,6 +281,9 @@ impl Session {
             let replies = self.records.range(..acked).map(|(_, record)| record.reply.len());
             self.reply_bytes -= replies.sum::<usize>();
             self.records.drain(..acked);
+            if self.records.len() < self.records.capacity() / 4 {
+                self.records.shrink_to(KEPT_COMMANDS.max(2 * self.records.len()));
+            }
         }
         true
     }
