@@ -8,11 +8,14 @@
 //! writes until it has the token of all voters, and then makes a *final* grant of nearly all spare
 //! memory. Under that grant the request runs, or is refused.
 //!
+//! The old values of a snapshot lower the spare memory only until that snapshot is written, and must
+//! cause no refusal. So a snapshot with too many of them has the node's token.
+//!
 //! | a voter's token is | the leader waits | and then grants |
 //! |---|---|---|
 //! | with this shard | not at all | nearly all |
 //! | with no shard, as while the voter lags | [`LAG_MICROS`] | nearly all |
-//! | with another shard | [`PATIENCE_MICROS`] | this shard's even part |
+//! | with another shard, or a snapshot | [`PATIENCE_MICROS`] | this shard's even part |
 //!
 //! Only the memory depends on these reports and times. The entry alone decides each reply.
 //!
@@ -21,6 +24,7 @@
 use flotilla_kv::Machine;
 use flotilla_kv::entry::Grant;
 use flotilla_kv::rare::Limit;
+use flotilla_node_base::budget::Buffer;
 use flotilla_node_base::facts::Facts;
 use flotilla_node_base::gate::Gate;
 use flotilla_node_io::Io;
@@ -43,6 +47,9 @@ const ORDINARY_BYTES_MAX: u64 = 32 << 20;
 const LAG_MICROS: u64 = 200_000;
 /// The wait for a voter whose token is with another shard.
 const PATIENCE_MICROS: u64 = 5_000_000;
+
+/// The token of a snapshot. No other token names the meta shard, which gets no grants.
+const SNAPSHOT_TOKEN: (ShardId, u64) = (META, 0);
 
 /// A node repeats its report once its spare memory has changed by one in so many parts.
 const REPORTED_CHANGE_PARTS: u64 = 16;
@@ -136,7 +143,7 @@ pub(crate) fn trial_bytes(facts: &Facts, io: &Io, shard: ShardId) -> Option<u64>
 pub(crate) fn report(facts: &Facts, io: &mut Io, replicas: &Replicas, spare_bytes: Option<u64>) {
     let simulated_bytes = Limit::Budget.of(None, Some(SIMULATED_BYTES));
     let Some(spare_bytes) = spare_bytes.or(simulated_bytes) else { return };
-    let token = next_token(replicas, io.memory_report.and_then(|report| report.token));
+    let token = next_token(facts, replicas, io.memory_report.and_then(|report| report.token));
     let report = MemoryReport { spare_bytes, token };
     io.memory_report = Some(report);
     if !facts.has(Gate::MeteredMemory) {
@@ -159,7 +166,12 @@ pub(crate) fn report(facts: &Facts, io: &mut Io, replicas: &Replicas, spare_byte
 }
 
 /// The shard that gets this node's token, with the entry in which its request began to wait.
-fn next_token(replicas: &Replicas, present: Option<(ShardId, u64)>) -> Option<(ShardId, u64)> {
+fn next_token(
+    facts: &Facts,
+    replicas: &Replicas,
+    present: Option<(ShardId, u64)>,
+) -> Option<(ShardId, u64)> {
+    let present = present.filter(|token| *token != SNAPSHOT_TOKEN);
     let is_in_use = |replica: &Replica| {
         let is_in_flight =
             replica.lead.as_ref().is_some_and(|it| it.grants.final_index > replica.applied);
@@ -175,7 +187,10 @@ fn next_token(replicas: &Replicas, present: Option<(ShardId, u64)>) -> Option<(S
     let wait_of = |replica: &Replica| Some((replica.machine()?.memory_wait()?, replica.shard));
     let waits = replicas.values().filter_map(wait_of);
     let (wait, shard) = waits.min_by_key(|(wait, shard)| (wait.since_ms, *shard))?;
-    Some((shard, wait.index))
+    let budget = &facts.budget;
+    let awaits_snapshot =
+        budget.is_exceeded() && budget.used[Buffer::Snapshots] > budget.old_values_hard_limit();
+    Some(if awaits_snapshot { SNAPSHOT_TOKEN } else { (shard, wait.index) })
 }
 
 /// The spare memory of a shard's fullest voter; `None` if the shard's entries have no grants.

@@ -340,7 +340,7 @@ impl Change<'_> {
     }
 
     /// The same for an item whose successor shares all but the `replaced` part.
-    fn remove_for_successor(&mut self, hash: u64, key: &[u8], replaced: Replaced) {
+    pub(super) fn remove_for_successor(&mut self, hash: u64, key: &[u8], replaced: Replaced) {
         self.touch(hash, key);
         let at = (self.at, hash);
         let snapshot_view = self

@@ -31,6 +31,7 @@ use hashbrown::HashTable;
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::observers::{Observers, Touch};
+use super::replaced_pieces::Replaced;
 use super::rollback_check::RollbackCheck;
 use super::slots::TableId;
 use super::watches::{Watched, Watches};
@@ -370,8 +371,11 @@ impl Keyspace {
             Kept::Item(mut item) => {
                 if item.large().is_some() {
                     // A placeholder can be rewound only after the live tree has sealed its
-                    // journals, which the removal makes that tree do.
-                    self.remove(at, item.key(), BEFORE_ANY_EXPIRY_MS);
+                    // journals, which the removal makes that tree do. The rewound tree shares with
+                    // a snapshot whatever the live tree does.
+                    self.change(at, |mut change| {
+                        change.remove_for_successor(hash, item.key(), Replaced::Bytes(0));
+                    });
                     item.large_mut().into_iter().flatten().for_each(Large::rewind);
                 }
                 item

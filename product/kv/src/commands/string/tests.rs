@@ -262,6 +262,9 @@ fn snapshot_and_copy_count_the_replaced_parts_of_a_collection() {
         machine.start_snapshot();
         let terms = FeedTerms { id: b"a", bytes_max: 1 << 30, now_ms: 1, owned: SlotSet::all() };
         machine.state.keyspace.open_copy(terms, 1);
+        machine.state.keyspace.begin_attempt(true);
+        repeat(machine, change, 1);
+        machine.state.keyspace.undo_attempt();
         assert_eq!(repeat(machine, change, 1), [0, 0], "{change}");
         assert_eq!(repeat(machine, change, ELEMENTS / 3)[0], 1, "{change}");
         let [of_snapshot, of_copy] = repeat(machine, clear, 1);
