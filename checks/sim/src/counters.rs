@@ -345,6 +345,10 @@ counters! {
     backlogs_replayed,
     /// Replies to kills that were sent while a script ran.
     kills_checked,
+    /// Errands beside a quota and an import that have reached their aim.
+    tenant_errands,
+    /// Changed secrets that a running node has put in force.
+    secrets_taken,
     /// Calls with a trial that ended while some session watched keys.
     trials_beside_watches,
     /// Entries that a follower committed before its leader.
@@ -422,6 +426,8 @@ impl Counters {
             copies_checked: self.copies_checked,
             backups_taken: self.backups_taken,
             kills_checked: self.kills_checked,
+            tenant_errands: self.tenant_errands,
+            secrets_taken: self.secrets_taken,
             trials_beside_watches: self.trials_beside_watches,
             key_events_checked: self.key_events_checked,
             ..Self::default()

@@ -82,6 +82,8 @@ pub(crate) enum ClientEvent {
     BackUp,
     /// The operator turns read leases on or off.
     SetReads,
+    /// A node reads its file of secrets, or the operator changes that file.
+    RotateSecret,
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
     /// A session disconnects if the call with this number is still unanswered.

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use flotilla_node::{LinkSecrets, PasswordHash};
+use flotilla_node::PasswordHash;
 
+use crate::clients::secrets::secrets_after;
 use crate::clock::MILLI;
 use crate::config::Config;
 use crate::fault::{Fault, FaultMix};
@@ -65,13 +66,13 @@ features! {
     Users "users" 70,
     /// A password, from the start or set later, and strangers who lack it.
     Password "password" 50,
-    /// A secret that authenticates the links between nodes.
+    /// A secret that authenticates the links between nodes, and an operator who rotates it.
     Secrets "secrets" 50,
     /// Blocking commands in sessions.
     Blocking "blocking" 80,
     /// Messages and keyspace events in sessions.
     Channels "channels" 70,
-    /// Several databases.
+    /// Several databases, one with a quota and one with an import.
     Databases "databases" 50,
     /// `FLUSHALL`, `FLUSHDB` and `SWAPDB`. Sessions are then the only clients.
     Flushes "flushes" 35,
@@ -300,7 +301,7 @@ impl Features {
             node.max_script_instructions = SCRIPT_INSTRUCTIONS_MAX;
         }
         if self.has(Feature::Secrets) {
-            node.link_secrets = LinkSecrets::new([&b"a secret of the nodes"[..]]);
+            node.link_secrets = secrets_after(0);
         }
         // Otherwise a session sets the password while the cluster runs.
         if self.has(Feature::Password) && (random.chance(50) || !self.has(Feature::Commands)) {

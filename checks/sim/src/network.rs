@@ -56,6 +56,8 @@ pub(crate) enum Party {
     Searcher,
     /// The client that changes the accounts that the searcher adds up.
     Teller,
+    /// The client with a quota and an import.
+    Tenant,
     /// The scanner's connection to a machine.
     Scanner {
         /// The machine's index.

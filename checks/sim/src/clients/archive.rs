@@ -192,6 +192,7 @@ impl Backup {
                 return None;
             }
             clock_ms = clock_ms.max(table.clock_ms());
+            let count_before = keys.len();
             for database in 0..DATABASES {
                 let Value::Array(names) = read(table, database, b"KEYS", None)? else {
                     return None;
@@ -204,6 +205,11 @@ impl Backup {
                     let dump = read(table, database, b"DUMP", Some(name))?.as_bytes()?.to_vec();
                     keys.push((database, [name.into(), at_ms.max(0).to_string().into(), dump]));
                 }
+            }
+            // An import keeps its expired keys, but no read shows them.
+            let imports = table.metadata().is_some_and(|it| it.imported().is_some());
+            if imports && ((keys.len() - count_before) as u64) < table.key_count() {
+                return None;
             }
         }
         Some(Self { indexes, clock_ms, keys })

@@ -15,6 +15,8 @@
 //! | [`backups`] | cuts of all shards | the graph of the basic clients |
 //! | [`searcher`] | `FT.*` | searches without an index; a sum that transfers keep |
 //! | [`scanner`] | `SCAN`, `KEYS`, `DBSIZE` at all primaries | the keys that stay |
+//! | [`tenants`] | writes beside a quota and an import; `FLOTILLA TOP` | each reply; all other clients |
+//! | [`secrets`] | changed secrets | all other clients; the end of the last step |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
 mod archive;
@@ -33,7 +35,9 @@ pub(crate) mod redis_replicas;
 mod scanner;
 pub(crate) mod scripted;
 mod searcher;
+pub(crate) mod secrets;
 pub(crate) mod sessions;
+mod tenants;
 pub(crate) mod workers;
 
 use crate::clock::{MILLI, Micros};
@@ -52,7 +56,9 @@ use redis_replicas::RedisReplicas;
 use scanner::Scanner;
 use scripted::ScriptedClients;
 use searcher::{Searcher, Teller};
+use secrets::SecretOperator;
 use sessions::Sessions;
+use tenants::Tenants;
 use workers::Workers;
 
 /// A client with a timeout gives up within this time.
@@ -77,6 +83,8 @@ pub(crate) struct Clients {
     searcher: Searcher,
     teller: Teller,
     scanner: Scanner,
+    tenants: Tenants,
+    secrets: SecretOperator,
     logins: Logins,
 }
 
@@ -109,6 +117,8 @@ impl Clients {
             searcher: Searcher::start(cluster),
             teller: Teller::start(cluster),
             scanner: Scanner::start(cluster),
+            tenants: Tenants::start(cluster),
+            secrets: SecretOperator::start(cluster),
             logins,
         }
     }
@@ -148,6 +158,7 @@ impl Clients {
                 }
             }
             ClientEvent::SetReads => leases::switch(cluster),
+            ClientEvent::RotateSecret => self.secrets.advance(cluster),
             ClientEvent::MoveKeys => {
                 let mut keys = sessions.present_keys().to_vec();
                 keys.extend(
@@ -157,6 +168,7 @@ impl Clients {
             }
             ClientEvent::Poll { party: Party::Killer } => self.killer.poll(cluster),
             ClientEvent::Poll { party: Party::Searcher } => self.searcher.poll(cluster),
+            ClientEvent::Poll { party: Party::Tenant } => self.tenants.poll(cluster),
             ClientEvent::Poll { party: Party::Teller } => self.teller.poll(cluster),
             ClientEvent::Poll { party: Party::Scanner { .. } } => self.scanner.poll(cluster),
             ClientEvent::Poll { .. } => self.operator.poll(cluster),
@@ -184,6 +196,11 @@ impl Clients {
         if !id.is_some_and(|id| self.logins.begin(cluster, party, dials, id)) {
             self.connected(cluster, party, dials, id);
         }
+    }
+
+    /// Lets the tenants and the operator of the secret finish, and describes what is still amiss.
+    pub(crate) fn audit_operators(&mut self) -> Option<String> {
+        self.tenants.audit().or(self.secrets.audit())
     }
 
     /// Takes a step of the audit of the Redis replica and of the archive, and describes what is
@@ -241,6 +258,7 @@ impl Clients {
             }
             (Party::Killer, piece) => self.killer.receive(cluster, id, piece),
             (Party::Searcher, piece) => self.searcher.receive(cluster, id, piece),
+            (Party::Tenant, piece) => self.tenants.receive(cluster, id, piece),
             (Party::Teller, piece) => self.teller.receive(id, piece),
             (Party::Scanner { at }, piece) => self.scanner.receive(cluster, at, id, piece),
             (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
@@ -259,6 +277,7 @@ impl Clients {
             Party::Archiver => self.archiver.iter_mut().for_each(|it| it.on_dialed(cluster, id)),
             Party::Killer => self.killer.poller.on_dialed(id),
             Party::Searcher => self.searcher.poller.on_dialed(id),
+            Party::Tenant => self.tenants.poller.on_dialed(id),
             Party::Teller => self.teller.poller.on_dialed(id),
             Party::Scanner { at } => self.scanner.on_dialed(cluster, at, id),
             Party::CacheOperator => self.operator.on_dialed(id),

@@ -250,6 +250,7 @@ impl Cluster {
             | Party::CacheOperator
             | Party::Searcher
             | Party::Teller
+            | Party::Tenant
             | Party::Scanner { .. }
             | Party::Killer
             | Party::Archiver

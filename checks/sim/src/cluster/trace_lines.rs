@@ -99,6 +99,7 @@ impl Cluster {
                 Party::CacheOperator => "operator".to_owned(),
                 Party::Archiver => "archiver".to_owned(),
                 Party::Searcher => "searcher".to_owned(),
+                Party::Tenant => "tenant".to_owned(),
                 Party::Teller => "teller".to_owned(),
                 Party::Scanner { at } => format!("scanner-{at}"),
                 Party::Killer => "killer".to_owned(),

@@ -38,7 +38,7 @@ const EXCLUDED: [(&str, &str); 13] = [
     (
         "flotilla|expiry flotilla|importer flotilla|pausekeys flotilla|quota flotilla|reserve \
          flotilla|reservekeys",
-        "they stop other writers",
+        "they stop other writers; the tenants send them for databases of their own",
     ),
     (
         "quit reset flotilla|relay",

@@ -112,6 +112,7 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     await_unlocked(world, world.now() + ANSWERED_WITHIN)?;
     await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
     await_clients(world, |it| it.clients.cachers.describe_stale())?;
+    await_clients(world, |it| it.clients.audit_operators())?;
     await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)
 }
@@ -143,6 +144,7 @@ pub(crate) fn run_with_basic_clients(world: &mut World) -> Result<(), String> {
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
     await_clients(world, |it| it.clients.cachers.describe_stale())?;
+    await_clients(world, |it| it.clients.audit_operators())?;
     await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)
 }
@@ -236,6 +238,7 @@ fn audit(world: &mut World) -> Result<(), String> {
     await_unlocked(world, world.now() + UNLOCKED_WITHIN)?;
     await_all(world, eviction::check_budget)?;
     await_one_master(world)?;
+    await_clients(world, |it| it.clients.audit_operators())?;
     await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;
     read_every_key(world);
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;

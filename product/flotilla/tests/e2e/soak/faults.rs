@@ -469,7 +469,7 @@ impl Operator<'_, '_> {
         let url = format!("rediss://:{password}@{}", nodes.address(source));
         let mut import = second.nodes.verb(&["import", &url, "--follow", "--replace"]);
         import.arg("--source-tls-ca").arg(nodes.file("ca.pem"));
-        let is_partial = self.cluster.shards > 1;
+        let is_partial = self.cluster.shards > 1 && self.random.chance(50);
         if is_partial {
             import.args(["--db", "0"]);
             count_in_own_database(&mut second.session(0), 1);

@@ -14,6 +14,7 @@ pub(super) mod quotas;
 pub(super) mod reports;
 mod search;
 mod series;
+mod top;
 
 use super::audit;
 use super::deployment::MEMORY_LIMIT;
@@ -71,6 +72,7 @@ pub(super) fn all() -> Vec<Workload> {
     all.push(library::forwarded_cursors());
     all.extend(caches::workloads());
     all.push(quotas::workload());
+    all.push(top::workload());
     all.extend(programs::workloads());
     all.push(programs::sums());
     all.push(bank::long_scripts());
