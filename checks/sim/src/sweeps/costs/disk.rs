@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_node::{Boot, Durability, Event, Options, Output, ReadChunk, Secrets};
 use flotilla_node::{SnapshotChunk, WriteBatch};
-use flotilla_raft::{Entry, HardState, Payload, Recovered, SnapshotMeta};
-use flotilla_shard::{Layout, NodeId, ShardId};
+use flotilla_raft::{Entry, EntryKind, HardState, Payload, Recovered, SnapshotMeta};
+use flotilla_shard::{Layout, META, NodeId, ShardId};
 
 use super::meter::Account;
 use crate::layout::address;
@@ -93,19 +93,24 @@ impl Disk {
         self.shards.entry(shard).or_default()
     }
 
-    /// The start of a cluster's only node from this disk.
+    /// The start of a cluster's only node from this disk. As in the server, the payloads of the data
+    /// shards stay on the disk until the node asks for them.
     pub(super) fn boot(&self, shards: usize) -> Boot {
-        let recovered = |stored: &StoredShard| Recovered {
+        let outline = |shard: ShardId, entry: &Entry| match entry.kind {
+            EntryKind::Normal if shard != META => Entry { payload: Payload::default(), ..*entry },
+            _ => copy_of(entry),
+        };
+        let recovered = |shard: ShardId, stored: &StoredShard| Recovered {
             hard_state: stored.hard_state,
             snapshot: stored.snapshot.meta.clone(),
-            entries: stored.entries.iter().map(copy_of).collect(),
+            entries: stored.entries.iter().map(|entry| outline(shard, entry)).collect(),
             damaged: Vec::new(),
         };
         Boot {
             layout: Layout::local(&[address(0)], shards, 1).expect("one node fits"),
             me: NodeId(1),
             node_state: self.node_state.clone(),
-            shards: self.shards.iter().map(|(shard, it)| (*shard, recovered(it))).collect(),
+            shards: self.shards.iter().map(|(shard, it)| (*shard, recovered(*shard, it))).collect(),
             lost: BTreeMap::new(),
             incomplete: false,
             durable_through: 0,
