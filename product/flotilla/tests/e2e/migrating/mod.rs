@@ -202,7 +202,7 @@ fn json_documents_come_in_compare_in_any_order_and_go_out() {
     scene.write("in.aof", &log.map(encoded).concat());
     scene.run("import in.aof", true, &["ReJSON-RL"]);
     assert_eq!(scene.ask(0, "JSON.MGET a b ."), r#"{"x":[1,2],"y":2} 3"#);
-    scene.run("export out.rdb", true, &["2 keys are JSON documents"]);
+    scene.run("export out.rdb", true, &["2 keys have types of modules, such as JSON"]);
     scene.ask(0, r#"JSON.SET a $ {"y":2,"x":[1,2]}"#);
     scene.run("compare out.rdb", true, &["2 keys are equal"]);
     scene.ask(0, "JSON.SET a $.x [2,1]");

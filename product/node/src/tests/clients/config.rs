@@ -132,7 +132,7 @@ fn tools_get_the_role_the_modules_and_the_keys_of_a_slot() {
     let mut host = host();
     let role = answers(&mut host, "ROLE");
     assert!(role.starts_with("*3 $6 master :") && role.ends_with(" *0 "), "{role}");
-    assert!(answers(&mut host, "MODULE LIST").starts_with("*2 *8 $4 name $6 search $3 ver :"));
+    assert!(answers(&mut host, "MODULE LIST").starts_with("*4 *8 $4 name $6 search $3 ver :"));
     answers(&mut host, "MSET {a}1 x {a}2 x {a}3 x b x");
     let mut listed = |words: &str| answers(&mut host, &format!("CLUSTER GETKEYSINSLOT {words}"));
     for (count, expected) in [(0, 0), (2, 2), (9, 3)] {
