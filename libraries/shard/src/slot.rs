@@ -67,17 +67,15 @@ fn has_brace(key: &[u8]) -> bool {
     let has_zero =
         |word: u64| word.wrapping_sub(0x0101_0101_0101_0101) & !word & 0x8080_8080_8080_8080 != 0;
     eights.iter().any(|&eight| has_zero(u64::from_le_bytes(eight) ^ 0x7B7B_7B7B_7B7B_7B7B))
-        || rest.contains(&b'{')
+        || rest.iter().fold(false, |found, &byte| found | (byte == b'{'))
 }
 
 /// CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. Uses slicing-by-8: the tables
 /// give each byte's contribution by the number of bytes that follow it [Kounavis and Berry, 2005].
 fn crc16(bytes: &[u8]) -> u16 {
     let (first, eights) = bytes.as_rchunks::<8>();
-    let crc = first.iter().fold(0_u16, |crc, &byte| {
-        let [high, low] = crc.to_be_bytes();
-        u16::from(low) << 8 ^ CRC16_TABLES[0][usize::from(high ^ byte)]
-    });
+    let of_first = first.iter().rev().zip(&CRC16_TABLES);
+    let crc = of_first.fold(0, |crc, (&byte, table)| crc ^ table[usize::from(byte)]);
     eights.iter().fold(crc, |crc, &[a, b, c, d, e, f, g, h]| {
         let [high, low] = crc.to_be_bytes();
         let contribution = |followers: usize, byte: u8| CRC16_TABLES[followers][usize::from(byte)];

@@ -538,6 +538,9 @@ fn compare_slots(
             return Err(Failure::CrossSlot);
         }
         has_several = true;
+        if scope.owned.is_full() {
+            break;
+        }
     }
     Ok(has_several)
 }

@@ -70,6 +70,7 @@ pub use self::databases::DatabaseSet;
 pub use self::digest::ItemDigest;
 pub use self::key_facts::{KeyCursor, KeyFacts};
 pub use self::prefetch::LOOKED_AT;
+pub(crate) use self::prefetch::Upcoming;
 pub use self::publication::{Message, Publication, Recorded};
 pub(crate) use self::scan::KeyPage;
 pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
@@ -131,6 +132,8 @@ pub struct Keyspace {
     records_messages: bool,
     /// The emptied undo log of the last script, whose buffers the next script uses.
     spare_undo: Option<Box<undo::Undo>>,
+    /// The last observers that have become idle, for the next script.
+    spare_observers: Option<Box<Observers>>,
     /// Index of the entry being applied; changed tables record this index.
     index: u64,
     /// Number of reads outside the log.
@@ -248,6 +251,7 @@ impl Keyspace {
             observers: None,
             records_messages: false,
             spare_undo: None,
+            spare_observers: None,
             index: 0,
             reads: Counter::default(),
             lookups: Default::default(),
@@ -371,7 +375,7 @@ impl Keyspace {
         if let Some(bucket) = found
             && bucket.has_short_string()
             && expires_at_ms.is_none()
-            && !table.has_expiring()
+            && !table.expires(hash, bucket)
             && self.snapshot_view.is_none()
             && is_unobserved(self.observers.as_deref())
             && at.database() == 0

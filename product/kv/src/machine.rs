@@ -254,7 +254,7 @@ impl Machine {
         }
         // `look_ahead` has prefetched the keys of an entry with a single batch.
         if view.count() > 1 {
-            _ = self.state.keyspace.prefetch_keys(small_batch_commands(view));
+            self.state.keyspace.prefetch(small_batch_commands(view));
         }
         Ok(Progress {
             batches: 0,
@@ -331,7 +331,7 @@ impl Machine {
     pub fn look_ahead<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let entries = entries.map_while(|entry| EntryView::parse_header(entry).ok());
         let short = entries.filter(|entry| entry.count() == 1);
-        _ = self.state.keyspace.prefetch_keys(short.flat_map(small_batch_commands));
+        self.state.keyspace.prefetch(short.flat_map(small_batch_commands));
     }
 
     /// Removes all keys before another machine replaces this one. The caller must apply no further

@@ -11,7 +11,7 @@
 //! then gives the error.
 
 use super::{FurtherKeys, Role, Spec};
-use crate::args::Args;
+use crate::args::{Args, ArgsIter};
 use crate::commands::stream::reading::XreadArgs;
 use crate::parse::parse_i64;
 use flotilla_shard::{FEATURE_LEVEL, Slot, slot_of};
@@ -50,21 +50,23 @@ impl Spec {
 
     /// The keys that an entry of this feature level finds. Replicated state may depend only on
     /// these, so that old entries replay as they first ran.
+    #[inline]
     pub(crate) fn keys_at<'a>(
         &self,
         args: Args<'a>,
         level: u8,
     ) -> Result<impl Iterator<Item = (usize, &'a [u8])> + use<'a>, KeysError> {
         let last = self.last_key_of(args.len())?;
-        let every = args.iter().enumerate().take(last + 1);
         // Without fixed keys, all three numbers are 0, and the minimum of 1 makes `fixed` empty.
+        let first = (self.first_key as usize).max(1);
         let step = (self.key_step as usize).max(1);
-        let fixed = every.skip((self.first_key as usize).max(1)).step_by(step);
+        let fixed = Positions { next: first, step, end: args.len().min(last + 1) };
         let destination = match self.further_keys {
             FurtherKeys::After(from, keywords) => self.key_after(args, from, keywords, level),
             _ => None,
         };
-        Ok(fixed.chain(self.further_keys.listed_in(args)).chain(destination))
+        let listed = self.further_keys.listed_in(args);
+        Ok(Keys { args, words: args.iter(), positions: fixed, listed, destination })
     }
 
     /// The operand of the last of `keywords`, among the options that begin at argument `from`.
@@ -97,7 +99,7 @@ impl Spec {
 
     /// The first argument of a request, if that is its only key. Much faster than [`Spec::keys`].
     #[inline]
-    pub(crate) fn only_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
+    pub fn only_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
         let is_first = self.first_key == 1 && self.further_keys == FurtherKeys::None;
         if !is_first {
             return None;
@@ -162,9 +164,9 @@ fn is_among(word: &[u8], keywords: &[&str]) -> bool {
 }
 
 impl FurtherKeys {
-    /// The keys of a request that stand in a list, with their argument numbers; empty if the key
-    /// count is invalid or exceeds the arguments.
-    fn listed_in(self, args: Args<'_>) -> impl Iterator<Item = (usize, &[u8])> {
+    /// The keys of a request that stand in a list; empty if the key count is invalid or exceeds the
+    /// arguments.
+    fn listed_in(self, args: Args<'_>) -> Positions {
         let step = if matches!(self, Self::CountedPairs(_)) { 2 } else { 1 };
         let (skipped, count) = match self {
             Self::Counted(at) | Self::CountedPairs(at) => {
@@ -177,7 +179,46 @@ impl FurtherKeys {
             Self::Streams(_) => XreadArgs::parse(args).map_or((0, 0), XreadArgs::keys),
             Self::None | Self::After(..) => (0, 0),
         };
-        args.iter().enumerate().skip(skipped).step_by(step).take(count)
+        Positions { next: skipped, step, end: args.len().min(skipped + count * step) }
+    }
+}
+
+/// Evenly spaced argument numbers below `end`.
+#[derive(Default)]
+struct Positions {
+    next: usize,
+    step: usize,
+    end: usize,
+}
+
+/// The keys of a request: the fixed ones, the listed ones, and then a destination. A chain of the
+/// standard adapters would take several times as long.
+struct Keys<'a> {
+    args: Args<'a>,
+    words: ArgsIter<'a>,
+    positions: Positions,
+    listed: Positions,
+    destination: Option<(usize, &'a [u8])>,
+}
+
+impl<'a> Iterator for Keys<'a> {
+    type Item = (usize, &'a [u8]);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.positions.next >= self.positions.end {
+            if self.listed.next >= self.listed.end {
+                return self.destination.take();
+            }
+            self.positions = std::mem::take(&mut self.listed);
+            self.words = self.args.iter();
+        }
+        let position = self.positions.next;
+        self.positions.next += self.positions.step;
+        while self.args.len() - self.words.len() < position {
+            self.words.next();
+        }
+        Some((position, self.words.next()?))
     }
 }
 

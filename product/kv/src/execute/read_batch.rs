@@ -33,7 +33,7 @@ use super::with_limit;
 use super::{Failure, ReadCall, compound};
 use crate::args::{Args, ArgsBuf};
 use crate::internal::Internal;
-use crate::keyspace::LOOKED_AT;
+use crate::keyspace::{LOOKED_AT, Upcoming};
 use crate::scope::Scope;
 use crate::state::ShardView;
 use crate::transactions::LockQueue;
@@ -115,7 +115,8 @@ pub(crate) fn serve(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     for part in keys.split_inclusive(|key| key.word != FURTHER_KEYS) {
         reached += part.len();
         while prefetched < reached {
-            keyspace.prefetch(keys[prefetched..].iter().map(|key| (key.slot.0, Some(key.name))));
+            keyspace
+                .prefetch(keys[prefetched..].iter().map(|key| Upcoming::key(key.name, key.slot)));
             prefetched += LOOKED_AT;
         }
         let is_locked = |queue: &LockQueue| {

@@ -298,6 +298,13 @@ impl super::Keyspace {
 
     /// Drops the observers if none is active, so that most keyspaces pay nothing for them.
     pub(super) fn drop_idle_observers(&mut self) {
-        self.observers.take_if(|observers| observers.is_empty());
+        let Some(mut idle) = self.observers.take_if(|observers| observers.is_empty()) else {
+            return;
+        };
+        // In the middle of a command, these fields differ from those of new observers.
+        if !idle.spares_watches && idle.touched.is_none() && idle.reported.is_empty() {
+            idle.watches = Watches::default();
+            self.spare_observers = Some(idle);
+        }
     }
 }

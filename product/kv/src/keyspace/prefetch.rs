@@ -3,20 +3,19 @@
 //! A lookup reads the slot's table, then the key's bucket, then the item. Each address depends on
 //! the previous load, so every cache miss stalls the lookup and the lookups after it. This module
 //! reads all tables first, then all buckets, then all items. The loads of one pass are independent,
-//! so the processor overlaps their misses.
+//! so the processor overlaps their misses. Further passes follow the members of large collections
+//! down their trees, and load the expiry indexes that writes consult.
 //!
 //! The machine prefetches for the next few commands of a batch, before it executes them. A prefetch
 //! is a plain load whose result `black_box` keeps alive. A prefetch changes no state, so a wrong
 //! guess of the key or of the database only wastes time.
-
-use std::hint::black_box;
-use std::ops::BitXor;
 
 use flotilla_shard::Slot;
 
 use super::Keyspace;
 use super::slot_table::SlotTable;
 use crate::args::Args;
+use crate::values::prefetch::{Members, read};
 
 /// Number of commands prefetched together: more than the cache misses that a processor overlaps,
 /// and few enough that the data is still in the L1 cache when it is needed.
@@ -29,30 +28,24 @@ const MANY_KEYS: u64 = 4_000_000;
 pub(super) const CACHE_LINE: usize = 64;
 
 impl Keyspace {
-    /// Prefetches the keys of the first [`LOOKED_AT`] commands, given with their slots, and returns
-    /// the hash of each command's first argument. Changes no state. Covers only database 0.
-    pub(crate) fn prefetch_keys<'a>(
-        &self,
-        commands: impl Iterator<Item = (u16, Args<'a>)>,
-    ) -> [u64; LOOKED_AT] {
-        // Most commands have one key, in the first argument.
-        self.prefetch(commands.map(|(slot, args)| (slot, args.first())))
-    }
-
-    /// Like [`Keyspace::prefetch_keys`], for the keys themselves. The hash is 0 where there is no
-    /// key.
+    /// Prefetches the first [`LOOKED_AT`] lookups, and returns the hash of each key, or 0. Changes
+    /// no state. Covers only database 0.
     #[inline]
     pub(crate) fn prefetch<'a>(
         &self,
-        keys: impl Iterator<Item = (u16, Option<&'a [u8]>)>,
+        lookups: impl Iterator<Item = Upcoming<'a>>,
     ) -> [u64; LOOKED_AT] {
         let mut tables = [None; LOOKED_AT];
         let mut hashes = [0; LOOKED_AT];
+        let mut commands = [None; LOOKED_AT];
+        let mut changed = [None; LOOKED_AT];
         let mut count = 0;
-        for ((table, hash), (slot, key)) in tables.iter_mut().zip(&mut hashes).zip(keys) {
+        for Upcoming { slot, key, command, may_write } in lookups.take(LOOKED_AT) {
             if let Some(key) = key {
-                *table = self.slots.get(Slot(slot).into());
-                *hash = self.hasher.hash(key);
+                tables[count] = self.slots.get(Slot(slot).into());
+                hashes[count] = self.hasher.hash(key);
+                commands[count] = command;
+                changed[count] = tables[count].filter(|_| may_write);
             }
             count += 1;
         }
@@ -64,13 +57,54 @@ impl Keyspace {
         }
         // The second pass loads the buckets, and the third one the items.
         let mut items = [None; LOOKED_AT];
-        for (item, (table, &hash)) in items.iter_mut().zip(tables.iter().zip(&hashes)) {
-            *item = table.and_then(|table| table.likely_item(hash));
+        let mut members = Members::default();
+        for (at, table) in tables.iter().enumerate() {
+            let Some((item, tree)) = table.and_then(|it| it.likely_item(hashes[at])) else {
+                continue;
+            };
+            items[at] = Some(item);
+            if let Some((tree, command)) = tree.zip(commands[at]) {
+                members.add(&self.hasher, tree, command);
+            }
         }
         // Most items end in the next cache line; loading that line need not wait for the length.
         let items = items[..count].iter().flatten();
         read(items.map(|item| item[0] ^ item.get(CACHE_LINE).unwrap_or(&0)));
+        if self.totals.expiring > 0 {
+            let earliest = changed[..count].iter().flatten().filter_map(|it| it.earliest_expiry());
+            read(earliest.map(|(due_ms, _)| due_ms));
+        }
+        members.prefetch();
         hashes
+    }
+}
+
+/// A lookup that will soon be made.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Upcoming<'a> {
+    slot: u16,
+    key: Option<&'a [u8]>,
+    /// The command, which may name a member.
+    command: Option<Args<'a>>,
+    may_write: bool,
+}
+
+impl<'a> Upcoming<'a> {
+    /// The read of a key.
+    pub(crate) fn key(key: &'a [u8], slot: Slot) -> Self {
+        Self { slot: slot.0, key: Some(key), command: None, may_write: false }
+    }
+
+    /// The lookup of a read. Most commands have one key, in the first argument.
+    #[inline]
+    pub(crate) fn read(slot: u16, command: Args<'a>) -> Self {
+        Self { slot, key: command.first(), command: Some(command), may_write: false }
+    }
+
+    /// The same lookup for a write that may consult the expiry index.
+    #[inline]
+    pub(crate) fn writing(self, may_write: bool) -> Self {
+        Self { may_write, ..self }
     }
 }
 
@@ -83,9 +117,4 @@ fn prefetch_large_tables(tables: &[Option<&SlotTable>], hashes: &[u64]) {
         *chunk = table.and_then(|table| table.last_chunk(hash));
     }
     read(chunks.iter().flatten().map(|chunk| chunk.last().copied().unwrap_or(0)));
-}
-
-/// Forces these values to be loaded, and discards them.
-fn read<T: Default + BitXor<Output = T>>(values: impl Iterator<Item = T>) {
-    black_box(values.fold(T::default(), BitXor::bitxor));
 }

@@ -352,9 +352,9 @@ impl SlotTable {
         self.table(hash).last_chunk()
     }
 
-    /// The memory that most likely begins with the item for this hash, for prefetching.
+    /// Like [`SubTable::likely_item`].
     #[inline(always)]
-    pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
+    pub(super) fn likely_item(&self, hash: u64) -> Option<(&[u8], Option<&Large>)> {
         self.table(hash).likely_item(hash)
     }
 
@@ -393,9 +393,10 @@ impl SlotTable {
         self.totals.keys as usize
     }
 
-    /// Whether any item or hash field has an expiry.
-    pub(super) fn has_expiring(&self) -> bool {
-        self.totals.expiring > 0
+    /// Whether the item in a bucket has an expiry.
+    #[inline(always)]
+    pub(super) fn expires(&self, hash: u64, bucket: Bucket) -> bool {
+        self.totals.expiring > 0 && self.table(hash).view(bucket).expires_at_ms().is_some()
     }
 
     /// Returns the totals over the table's items.

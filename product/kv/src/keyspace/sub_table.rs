@@ -21,7 +21,7 @@ use super::Relocation;
 use super::arena::{Arena, OFFSET_MASK};
 use super::item::{Flat, Item, ItemView};
 use crate::hashing::KeyHasher;
-use crate::values::Relocate;
+use crate::values::{Large, Relocate};
 
 /// A table with fewer buckets is not shrunk.
 const CAPACITY_MIN: usize = 16;
@@ -294,10 +294,13 @@ impl SubTable {
     /// The bucket of a key.
     #[inline(always)]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Bucket> {
-        let Self { refs, arena, large } = self;
-        for number in refs.iter_hash_buckets(spread(hash)) {
-            let item_ref = *refs.get_bucket(number)?;
-            if item_ref.has_key(arena, large, key) {
+        for number in self.refs.iter_hash_buckets(spread(hash)) {
+            let item_ref = *self.refs.get_bucket(number)?;
+            let has_key = match item_ref.large() {
+                None => self.arena.has_key(item_ref.offset(), key),
+                Some(number) => self.large_item(number).key() == key,
+            };
+            if has_key {
                 return Some(Bucket { number, item_ref });
             }
         }
@@ -311,23 +314,32 @@ impl SubTable {
 
     /// The item in a bucket.
     pub(super) fn view(&self, bucket: Bucket) -> ItemView<'_> {
-        bucket.item_ref.view(&self.arena, &self.large)
+        match bucket.item_ref.large() {
+            None => bucket.item_ref.view(&self.arena, &[]),
+            Some(number) => self.large_item(number).view(),
+        }
     }
 
-    /// The memory that most likely begins with the item for this hash, for prefetching. Does not
-    /// compare the key.
+    /// Not inlined, or each lookup would load `large` from a cache line that no prefetch touches.
+    #[inline(never)]
+    fn large_item(&self, number: usize) -> &Item {
+        &self.large[number]
+    }
+
+    /// The memory that most likely begins with the item for this hash, and that item's tree, for
+    /// prefetching. Does not compare the key.
     #[inline(always)]
-    pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
-        let Self { refs, arena, large } = self;
-        let Some(item_ref) = refs.find(spread(hash), |_| true) else {
+    pub(super) fn likely_item(&self, hash: u64) -> Option<(&[u8], Option<&Large>)> {
+        let Some(item_ref) = self.refs.find(spread(hash), |_| true) else {
             // A new key with a long value would go to the end of this list.
-            std::hint::black_box(large.last().map(std::mem::discriminant));
+            std::hint::black_box(self.large.last().map(std::mem::discriminant));
             return None;
         };
-        Some(match item_ref.large() {
-            None => arena.rest(item_ref.offset()),
-            Some(number) => large[number].bytes(),
-        })
+        let Some(number) = item_ref.large() else {
+            return Some((self.arena.rest(item_ref.offset()), None));
+        };
+        let item = self.large_item(number);
+        Some((item.bytes(), item.large()))
     }
 
     /// The chunk to which a small item would be added.
@@ -532,14 +544,6 @@ impl ItemRef {
     /// Whether the value of a small item is a packed collection.
     fn is_packed(self) -> bool {
         self.0 & Self::PACKED != 0
-    }
-
-    #[inline(always)]
-    fn has_key(self, arena: &Arena, large: &[Item], key: &[u8]) -> bool {
-        match self.large() {
-            None => arena.has_key(self.offset(), key),
-            Some(number) => large[number].key() == key,
-        }
     }
 
     #[inline]

@@ -254,7 +254,8 @@ impl Keyspace {
         let mut undo = self.spare_undo.take().unwrap_or_default();
         undo.check = RollbackCheck::begin(self);
         undo.covers_flushes = covers_flushes;
-        let observers = self.observers.get_or_insert_default();
+        let spare = &mut self.spare_observers;
+        let observers = self.observers.get_or_insert_with(|| spare.take().unwrap_or_default());
         undo.publications = observers.publications.len();
         undo.changed_keys = observers.changed_keys.as_ref().map_or(0, ChangedKeys::len);
         undo.effects = observers.feeds.as_ref().map_or(0, |feeds| feeds.len());

@@ -38,7 +38,7 @@ use std::hint::cold_path;
 use std::ops::Range;
 
 use flotilla_resp::encode;
-use flotilla_shard::Slot;
+use flotilla_shard::{Slot, slot_of};
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
@@ -51,8 +51,9 @@ use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, Room, WHOLE_SHARD};
 use crate::execute::event_loop::reserve_arguments;
 use crate::execute::{self, Verdict, may_need_memory};
-use crate::keyspace::{LOOKED_AT, Writer};
+use crate::keyspace::{LOOKED_AT, Upcoming, Writer};
 use crate::scope::{Ownership, Scope};
+use crate::scripts::ScriptCall;
 use crate::session::{Admission, Position, Session, UNSETTLED_REPLY_BYTES_MAX};
 use crate::state::ShardState;
 
@@ -153,88 +154,65 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) -> Option<Range<usize>> {
         let count = commands.len();
-        let positions = |left_before, left_after| count - left_before..count - left_after;
-        // The outer loop prefetches the keys of the next `LOOKED_AT` commands, and the
-        // inner loop executes these. A group for `execute_joined` restarts the outer loop.
-        // Without this flag, a run of scripts or transactions would prefetch the same keys
-        // again and again.
-        let mut follows_group = false;
         let reply_bytes_max = self.state.context.kept_reply_bytes_max;
-        while commands.len() > 0 {
-            let prefetches = commands.len() >= PREFETCH_MIN
+        // The hashes of the prefetched keys, and the number of commands that were left then.
+        let mut hashes = [0; LOOKED_AT];
+        let mut left_at_prefetch = usize::MAX;
+        loop {
+            let left = commands.len();
+            if left_at_prefetch - left >= LOOKED_AT
+                && left >= PREFETCH_MIN
                 && self.state.lock_queue().is_none()
-                && !std::mem::take(&mut follows_group);
-            let hashes = prefetches.then(|| {
-                let next = commands.clone().map(|(command, _)| (command.slot, command.args));
-                self.state.keyspace.prefetch_keys(next)
-            });
-            for number in 0..LOOKED_AT {
-                let Some((command, sender)) = commands.next() else { break };
-                // The session holds many replies that the origin has not confirmed. If the
-                // next group may add a long one, the shard skips the rest of the batch, and
-                // the origin resends that rest in a new epoch.
-                if self.session.reply_bytes() >= reply_bytes_max
+            {
+                let next = commands.clone().map(|(command, _)| lookup_of(command));
+                hashes = self.state.keyspace.prefetch(next);
+                left_at_prefetch = left;
+            }
+            let (command, sender) = commands.next()?;
+            // The session holds many replies that the origin has not confirmed. If the next group
+            // may add a long one, the shard skips the rest of the batch, and the origin resends that
+            // rest in a new epoch.
+            if self.session.reply_bytes() >= reply_bytes_max
+                && !is_within_group
+                && self.postpones_rest(command, commands.clone(), sink)
+            {
+                return None;
+            }
+            if growth.is_exceeded(self.state) && !is_within_group {
+                // The batch has used its room.
+                match self.on_excess(growth, command, sender, &mut commands, sink) {
+                    Excess::Postponed => return None,
+                    Excess::Answered => {}
+                }
+            } else if command.slot == WHOLE_SHARD
+                || self.state.lock_queue().is_some()
+                || (command.joined
                     && !is_within_group
-                    && self.postpones_rest(command, commands.clone(), sink)
-                {
-                    return None;
-                }
-                // The batch has used its room. `on_excess` consumes at least one group, so
-                // `hashes` no longer fits, and the outer loop begins again.
-                if growth.is_exceeded(self.state) && !is_within_group {
-                    let left = commands.len() + 1;
-                    match self.on_excess(growth, command, sender, &mut commands, sink) {
-                        Excess::Postponed => return None,
-                        Excess::Answered => follows_group = true,
-                    }
-                    if self.paused.is_some() {
-                        return Some(positions(left, commands.len()));
-                    }
-                    break;
-                }
-                // Scripts and the requests of two-phase commit name the whole shard, and
-                // may take locks. A transaction may need a rollback or a refusal.
-                // The call consumes further commands, so `hashes` no longer fits.
-                if command.slot == WHOLE_SHARD
-                    || self.state.lock_queue().is_some()
-                    || (command.joined
-                        && !is_within_group
-                        && self.needs_checks(command, commands.clone()))
-                {
-                    let left = commands.len() + 1;
-                    self.execute_joined(command, sender, &mut commands, sink);
-                    if self.paused.is_some() {
-                        return Some(positions(left, commands.len()));
-                    }
-                    follows_group = true;
-                    is_within_group = false;
-                    break;
-                }
-                // A skipped group consumes further commands too.
-                if self.state.context.witness.is_some()
-                    && !is_within_group
-                    && self.refuses_next(command, &mut commands, sink)
-                {
-                    follows_group = true;
-                    break;
-                }
-                // No key is locked, so a group needs no common check of locks. Its commands
-                // run one by one, and are atomic since one entry has them all.
+                    && self.needs_checks(command, commands.clone()))
+            {
+                // Scripts and the requests of two-phase commit name the whole shard, and may take
+                // locks. A transaction may need a rollback or a refusal.
+                self.execute_joined(command, sender, &mut commands, sink);
+                is_within_group = false;
+            } else if self.state.context.witness.is_none()
+                || is_within_group
+                || !self.refuses_next(command, &mut commands, sink)
+            {
+                // No key is locked, so a group needs no common check of locks. Its commands run one
+                // by one, and are atomic since one entry has them all.
                 is_within_group = command.joined;
-                let hash = hashes.as_ref().map(|hashes| hashes[number]);
+                let hash = hashes.get(left_at_prefetch - left).copied();
                 self.set_writer(&command, command.joined, sink);
-                let out = &mut sink.answers.bytes;
-                let Some(outcome) = self.execute_alone(&command, hash, out) else {
-                    self.queue_for_memory(&Group::from([command]), sender, sink);
-                    if self.paused.is_some() {
-                        return Some(positions(commands.len() + 1, commands.len()));
-                    }
+                if let Some(outcome) = self.execute_alone(&command, hash, &mut sink.answers.bytes) {
+                    sink.report(command.seq, outcome);
                     continue;
-                };
-                sink.report(command.seq, outcome);
+                }
+                self.queue_for_memory(&Group::from([command]), sender, sink);
+            }
+            if self.paused.is_some() {
+                return Some(count - left..count - commands.len());
             }
         }
-        None
     }
 
     /// Whether the group that `first` begins has a command that may need memory, or partners.
@@ -365,10 +343,27 @@ impl Execution<'_> {
     }
 }
 
-/// The commands, with their slots, of the batches that are too small to prefetch on their own.
-pub(super) fn small_batch_commands(entry: EntryView<'_>) -> impl Iterator<Item = (u16, Args<'_>)> {
+/// The lookups of the batches that are too small to prefetch on their own.
+pub(super) fn small_batch_commands(entry: EntryView<'_>) -> impl Iterator<Item = Upcoming<'_>> {
     let chunks = entry.chunks().filter(|chunk| chunk.count() < PREFETCH_MIN);
-    chunks.flat_map(|chunk| chunk.commands()).map(|command| (command.slot, command.args))
+    chunks.flat_map(|chunk| chunk.commands()).map(lookup_of)
+}
+
+/// The first lookup of a logged command. A script most likely begins with its first declared key.
+#[inline]
+pub(super) fn lookup_of(ChunkCommand { slot, args, .. }: ChunkCommand<'_>) -> Upcoming<'_> {
+    if slot == WHOLE_SHARD
+        && let Some(key) = first_declared_key(args)
+    {
+        return Upcoming::key(key, slot_of(key)).writing(true);
+    }
+    // A plain `SET` of a key without an expiry leaves the expiry index alone.
+    Upcoming::read(slot, args).writing(args.plain_set().is_none())
+}
+
+#[inline(never)]
+fn first_declared_key(call: Args<'_>) -> Option<&[u8]> {
+    ScriptCall::keys_of(call)?.next()
 }
 
 /// The command's scope; `None` unless the shard owns the slot at the generation that the command

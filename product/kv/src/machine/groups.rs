@@ -38,7 +38,7 @@ use smallvec::SmallVec;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
-use super::batch::{COMMAND_ELEMENTS, Execution, PREFETCH_MIN};
+use super::batch::{COMMAND_ELEMENTS, Execution, PREFETCH_MIN, lookup_of};
 use super::locks::locks_of;
 use super::moves::is_of_move;
 use super::pause::{Place, Step};
@@ -51,6 +51,7 @@ use crate::execute::home_call::{HomeCall, HomeReply, is_home_call, may_wait};
 use crate::execute::transaction_commands::{Finish, Hold, Locking, begun_by, timestamp_in};
 use crate::keyspace::{Keyspace, LOOKED_AT};
 use crate::level::Gate;
+use crate::scripts::is_script;
 use crate::session::Position;
 use crate::transactions::{LockSet, QueuedGroup, State};
 
@@ -106,6 +107,14 @@ impl Execution<'_> {
         if group[0].generation == WITHDRAWN {
             return group.iter().for_each(|command| sink.report(command.seq, Outcome::NotOwner));
         }
+        if self.runs_without_locks(group) {
+            let before = self.state.counters();
+            if !self.refuses_skipped(group, sink) {
+                self.try_scripts(group, None, Some(sender), sink);
+                self.rewind_if_repeated(before);
+            }
+            return;
+        }
         if self.state.lock_queue().is_none()
             && !has_scripts(group)
             && Hold::of(group[0].args).is_none()
@@ -123,13 +132,7 @@ impl Execution<'_> {
             }
             return;
         }
-        let locks = locks_of(
-            self.state,
-            &self.ownership.owned,
-            (origin.node, sender),
-            group,
-            self.clock_ms,
-        );
+        let locks = self.locks_of(group, sender, sink);
         let id = begun_by(group[0].args);
         // In a new place, the request would wait for its own transaction's locks.
         if let Some(place) = id.and_then(|id| self.state.lock_queue()?.place_of(id)) {
@@ -169,6 +172,21 @@ impl Execution<'_> {
                 .lock_queue_mut()
                 .add(place, QueuedGroup { locks, state, group });
         }
+    }
+
+    /// Whether a group is a lone script to which every key is available. It needs its locks only if
+    /// it must wait after all.
+    fn runs_without_locks(&self, group: &Group<'_>) -> bool {
+        matches!(&group[..], [call] if is_script(call.args))
+            && self.state.lock_queue().is_none()
+            && self.ownership.owned.is_full()
+            && !self.is_deferred(group)
+    }
+
+    /// The locks of a group that has just arrived from the connection `sender`.
+    pub(super) fn locks_of(&self, group: &Group<'_>, sender: u8, sink: &AnswerSink<'_>) -> LockSet {
+        let from = (sink.head.origin.node, sender);
+        locks_of(self.state, &self.ownership.owned, from, group, self.clock_ms)
     }
 
     /// The error for a `HOLD` or a `RUN` whose wait for these locks could deadlock.
@@ -256,7 +274,7 @@ impl Execution<'_> {
             if begun_by(group[0].args).is_some() {
                 return self.reply_to_group(group, |out| encode::error(out, NO_SCRIPTS), sink);
             }
-            self.try_scripts(group, request, sender, sink);
+            self.try_scripts(group, Some(request), sender, sink);
         } else if let Some(hold) = Hold::of(group[0].args) {
             match self.meter_prepare(group) {
                 Verdict::Fits => self.hold(group, hold, request, sink),
@@ -416,7 +434,7 @@ pub(super) fn group_of<'a>(
 /// Prefetches the keys of a group's next commands, once for each [`LOOKED_AT`] commands.
 pub(super) fn prefetch(keyspace: &Keyspace, group: &Group<'_>, at: usize) {
     if at.is_multiple_of(LOOKED_AT) && group.len() - at >= PREFETCH_MIN {
-        _ = keyspace.prefetch_keys(group[at..].iter().map(|command| (command.slot, command.args)));
+        keyspace.prefetch(group[at..].iter().copied().map(lookup_of));
     }
 }
 

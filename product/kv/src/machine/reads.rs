@@ -17,6 +17,7 @@ use crate::command::{Role, entry_of};
 use crate::entry::WHOLE_SHARD;
 use crate::execute::event_loop::{limit_read, spend};
 use crate::indexes::Query;
+use crate::keyspace::Upcoming;
 use crate::scope::Scope;
 
 /// A search on the event loop counts as this much work.
@@ -44,7 +45,7 @@ impl Machine {
     /// Prefetches the keys of the next reads, given with their slots: up to
     /// [`LOOKED_AT`](super::LOOKED_AT) reads.
     pub fn look_ahead_of<'a>(&self, reads: impl Iterator<Item = (u16, Args<'a>)>) {
-        _ = self.state.keyspace.prefetch_keys(reads);
+        self.state.keyspace.prefetch(reads.map(|(slot, args)| Upcoming::read(slot, args)));
     }
 
     /// Answers a read from the applied state and appends the RESP3 reply to `out`. `now_ms` is the

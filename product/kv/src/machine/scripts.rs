@@ -42,7 +42,7 @@ use crate::scripts::{
     is_long, is_script, level_of_call,
 };
 use crate::session::Position;
-use crate::transactions::{QueuedGroup, State};
+use crate::transactions::{LockSet, QueuedGroup, State};
 
 impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group is a call over several shards or
@@ -58,11 +58,12 @@ impl Execution<'_> {
     }
 
     /// Executes a group with scripts atomically. A newly arrived group that needs locked keys waits
-    /// for them; `sender` is the connection of such a group.
+    /// for them; `sender` is the connection of such a group. Without a `request`, every key is
+    /// available.
     pub(super) fn try_scripts(
         &mut self,
         group: &Group<'_>,
-        request: LockRequest,
+        request: Option<LockRequest>,
         sender: Option<u8>,
         sink: &mut AnswerSink<'_>,
     ) {
@@ -82,11 +83,20 @@ impl Execution<'_> {
         if Gate::ScriptSettings.is_open(level) {
             self.state.context.level = level;
         }
+        let has_locks = request.is_some();
+        let without_locks =
+            || LockRequest { place: self.state.next_place(), locks: LockSet::default() };
+        let LockRequest { place, mut locks } = request.unwrap_or_else(without_locks);
+        let complete = |this: &Self, locks: &mut LockSet, sink: &AnswerSink<'_>| {
+            if !has_locks {
+                *locks = this.locks_of(group, sender.unwrap_or(NO_SENDER), sink);
+            }
+        };
         // Such a script has no low limit, and may have no undo log.
         if !Gate::ScriptBudgets.is_open(level) && require_job().is_err() {
-            return self.pause_before(request, sender);
+            complete(self, &mut locks, sink);
+            return self.pause_before(LockRequest { place, locks }, sender);
         }
-        let LockRequest { place, locks } = request;
         // The attempt adds the locked keys that it meets.
         let declared = self.state.lock_queue().map(|_| locks.clone());
         // There is one undo log, so a second attempt would lose the first one's rollback.
@@ -100,7 +110,7 @@ impl Execution<'_> {
         let start = sink.answers.bytes.len();
         self.state.begin_request(argument_bytes(group));
         let ends = self.execute_unrecorded(group, level, sink);
-        let attempt = self.state.take_attempt();
+        let mut attempt = self.state.take_attempt();
         if let Some(ends) = ends {
             self.state.keyspace.keep_attempt();
             self.state.end_request();
@@ -108,6 +118,7 @@ impl Execution<'_> {
         }
         self.state.keyspace.undo_attempt();
         sink.answers.bytes.truncate(start);
+        complete(self, &mut attempt.locks, sink);
         if is_paused() {
             self.state.end_request();
             self.state.context.has_checked_scripts = true;
@@ -188,7 +199,7 @@ impl Execution<'_> {
         let is_known = |it: Named<'_>| it.text.is_some() || self.state.scripts.has(&it.sha1);
         let has_texts = |call| {
             ScriptCall::named_by(call).is_none_or(is_known)
-                && ScriptSetting::of(call).permissions.is_none_or(is_known)
+                && ScriptSetting::permissions_of(call).is_none_or(is_known)
         };
         // A call may name its script and its permissions by SHA-1 alone, and the shard may lack
         // those texts. This check precedes all commands, since the attempt may have no undo log.
@@ -242,10 +253,10 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         let starts = [start].into_iter().chain(ends.iter().copied());
-        let replies: SmallVec<_, 4> = starts.zip(ends).map(|(start, end)| start..*end).collect();
-        for (command, reply) in group.iter().zip(&replies) {
+        let replies = starts.zip(ends).map(|(start, end)| start..*end);
+        for (command, reply) in group.iter().zip(replies.clone()) {
             if let Position::New(place) = self.session.position(command.seq) {
-                let bytes = &sink.answers.bytes[reply.clone()];
+                let bytes = &sink.answers.bytes[reply];
                 self.session.record_at(place, command.seq, command.slot, bytes);
             }
         }

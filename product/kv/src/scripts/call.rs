@@ -111,12 +111,15 @@ impl<'a> ScriptCall<'a> {
     }
 
     /// Parses a call up to its keys. Also returns their number, and the remaining words.
+    #[inline(always)]
     fn head_of(args: Args<'a>) -> Option<(Self, usize, impl Iterator<Item = &'a [u8]>)> {
         if !is_script(args) {
             return None;
         }
         let mut words = args.iter();
-        words.nth(HOW_AT - 1)?;
+        for _ in 0..HOW_AT {
+            words.next()?;
+        }
         let is_read_only = words.next()?.starts_with(b"R");
         let sha1 = words.next()?.try_into().ok()?;
         let text = words.next().filter(|text| !text.is_empty());
@@ -136,7 +139,7 @@ impl<'a> CallView<'a> {
     pub(super) fn of<'b: 'a>(args: Args<'b>, words: &'a mut CallWords<'b>) -> Option<Self> {
         let (head, count, rest) = ScriptCall::head_of(args)?;
         let ScriptCall { sha1, text, function, is_read_only, .. } = head;
-        words.extend(rest);
+        rest.for_each(|word| words.push(word));
         let (keys, args) = words.split_at_checked(count)?;
         Some(Self { sha1, text, function, is_read_only, keys, args })
     }

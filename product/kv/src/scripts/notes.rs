@@ -64,6 +64,13 @@ impl ScriptNotes {
         Some((notes, inner))
     }
 
+    /// The notes and the script's own reply, if the script has run and the answer has nothing else.
+    #[inline]
+    pub fn with_bare_reply(answer: &[u8]) -> Option<(Self, &[u8])> {
+        let (notes, reply) = Self::split(answer).unwrap_or_else(|| (Self::default(), answer));
+        (notes.questions.is_empty() && !reply.starts_with(b">")).then_some((notes, reply))
+    }
+
     /// Adds the notes in a shard's answer to these, and decodes the rest of the answer.
     pub fn take_from(&mut self, answer: &[u8]) -> ScriptReply {
         let Some((notes, rest)) = Self::split(answer) else { return ScriptReply::read(answer) };

@@ -145,6 +145,12 @@ impl<'a> ScriptSetting<'a> {
         setting
     }
 
+    /// The permissions in the setting of an encoded call.
+    pub(crate) fn permissions_of(call: Args<'a>) -> Option<Named<'a>> {
+        let has_records = matches!(call.get(HOW_AT), Some([_, _, _, ..]));
+        if has_records { Self::of(call).permissions } else { None }
+    }
+
     /// Makes the script fail where it would be suspended. Calls that share an attempt then run
     /// again one by one, so that a kill ends only one of them.
     pub fn forbid_trial(&mut self) {

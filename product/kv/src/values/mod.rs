@@ -29,6 +29,7 @@ pub(crate) mod keyed;
 pub(crate) mod list;
 pub(crate) mod module;
 pub(crate) mod packed;
+pub(crate) mod prefetch;
 mod relocation;
 pub(crate) mod rows;
 pub(crate) mod serialize;

@@ -23,6 +23,7 @@
 //! - The entries under a child are at or above its separator, and below the next child's separator.
 //!   The separator of a first child is never used.
 
+mod descent;
 mod differences;
 mod journal;
 mod relocation;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use triomphe::Arc as Shared;
 
 use super::element::{Element, Elements, LONG, Row, long_texts, payloads_len};
+pub(crate) use descent::Descent;
 use journal::Role;
 pub(crate) use unshared::count_unshared;
 use unshared::unshare;

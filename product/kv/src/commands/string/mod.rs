@@ -20,7 +20,7 @@ use crate::args::Args;
 use crate::execute::options::{Comparison, Condition, Expiry, Options, OptionsOf, Unit, digest};
 use crate::execute::strings::write_range;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max};
-use crate::keyspace::Found;
+use crate::keyspace::{Found, Upcoming};
 use crate::parse::parse_i64;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
@@ -45,7 +45,7 @@ pub(crate) fn mget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     let mut is_checked = false;
     // The keys are in different tables, so their cache misses can overlap.
     if call.has_several_slots {
-        call.keyspace.prefetch(keys().map(|key| (slot_of(key).0, Some(key))));
+        call.keyspace.prefetch(keys().map(|key| Upcoming::key(key, slot_of(key))));
     }
     encode::array_header(out, call.args.len() - 1);
     for key in keys() {
