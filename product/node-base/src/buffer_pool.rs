@@ -11,8 +11,8 @@ use flotilla_kv::args::{Args, ArgsBuf};
 const POOLED_MAX: usize = 1_024;
 /// The largest capacity of a short buffer, bytes.
 const SHORT_BYTES_MAX: usize = 1 << 10;
-/// The maximum number of pooled long buffers: enough for a few peers and clients in a turn.
-const LONG_POOLED_MAX: usize = 8;
+/// The capacity of all pooled long buffers together, bytes.
+const LONG_POOLED_BYTES_MAX: usize = 2 << 20;
 /// The largest capacity of a pooled buffer, bytes.
 const LONG_BYTES_MAX: usize = 256 << 10;
 
@@ -22,6 +22,7 @@ pub struct BufferPool {
     commands: Vec<ArgsBuf>,
     short: Vec<Vec<u8>>,
     long: Vec<Vec<u8>>,
+    long_bytes: usize,
 }
 
 impl BufferPool {
@@ -65,20 +66,22 @@ impl BufferPool {
 
     /// Returns an empty long buffer.
     fn long(&mut self) -> Vec<u8> {
-        self.long.pop().unwrap_or_default()
+        let bytes = self.long.pop().unwrap_or_default();
+        self.long_bytes -= bytes.capacity();
+        bytes
     }
 
     /// Returns a buffer to the pool after its bytes were sent.
     pub fn put_bytes(&mut self, mut bytes: Vec<u8>) {
-        let (kept, most) = match bytes.capacity() {
-            0 => return,
-            short if short <= SHORT_BYTES_MAX => (&mut self.short, POOLED_MAX),
-            long if long <= LONG_BYTES_MAX => (&mut self.long, LONG_POOLED_MAX),
-            _ => return,
-        };
-        if kept.len() < most {
-            bytes.clear();
-            kept.push(bytes);
+        bytes.clear();
+        match bytes.capacity() {
+            1..=SHORT_BYTES_MAX if self.short.len() < POOLED_MAX => self.short.push(bytes),
+            0..=SHORT_BYTES_MAX => {}
+            long if long <= LONG_BYTES_MAX && self.long_bytes + long <= LONG_POOLED_BYTES_MAX => {
+                self.long_bytes += long;
+                self.long.push(bytes);
+            }
+            _ => {}
         }
     }
 }
@@ -107,7 +110,8 @@ mod tests {
         for length in [0, 5, SHORT_BYTES_MAX + 1, LONG_BYTES_MAX + 1] {
             (0..2 * POOLED_MAX).for_each(|_| pool.put_bytes(vec![b'x'; length]));
         }
-        assert_eq!((pool.short.len(), pool.long.len()), (POOLED_MAX, LONG_POOLED_MAX));
+        assert_eq!(pool.short.len(), POOLED_MAX);
+        assert_eq!(pool.long.len(), LONG_POOLED_BYTES_MAX / (SHORT_BYTES_MAX + 1));
         for bytes in [pool.short(), pool.long()] {
             assert!(bytes.is_empty() && bytes.capacity() > 0, "empty, but with capacity");
         }

@@ -113,13 +113,14 @@ impl Clients {
             self.stats.profile.on_reply(caller.client.sender(), command.commands());
             self.stats.timing.set_shortened_example(conn, command.shortened());
         }
-        if let Some(command) = &command {
-            caller.client.note_watch_reply(command, reply);
+        if let Some(command) = command {
+            caller.client.note_watch_reply(&command, reply);
             // The keys that the call has used together may deserve one shard (P32).
             let commands = command.commands();
             let is_transaction = command.is_transaction();
             let call = EndedCall { conn, commands, is_transaction };
             backend.sharding.on_call_ended(facts, &self.stats.samples, call);
+            io.pool.put_command(command.into_args());
         }
     }
 
@@ -148,21 +149,15 @@ impl Clients {
         match to {
             ReplyTo::Part { conn, gather, part } => {
                 if let Some(gather) = self.gathers.on_reply(gather, part, reply) {
-                    self.answer_combined(
-                        facts,
-                        io,
-                        backend,
-                        conn,
-                        gather.place,
-                        &gather.combined(),
-                    );
+                    let mut combined = io.pool.short();
+                    gather.write_combined(&mut combined);
+                    self.answer_combined(facts, io, backend, conn, gather.place, &combined);
+                    io.pool.put_bytes(combined);
                 }
             }
             ReplyTo::Blocked { number, request } => self.blocked.on_reply(number, request, reply),
             ReplyTo::Script { run, part, .. } => {
-                self.drive_scripts(facts, io, backend, |it, env| {
-                    it.on_reply(env, run, part, reply)
-                });
+                self.on_script_reply(facts, io, backend, run, part, reply);
             }
             ReplyTo::Search { conn } => {
                 self.drive_search(facts, io, backend, conn, search::Event::Reply(shard, reply));

@@ -5,9 +5,10 @@
 //!
 //! 1. The connection decodes and admits the request: size, arity, permissions, feature level.
 //! 2. [`check_node`] asks whether this node may run the command now.
-//! 3. A command with one key takes the [`FastPath`]: its arguments move from the connection into
-//!    its shard's queue, without a plan or a copy. Under a read lease, the local replica may answer
-//!    a read instead. Any other command starts by its [`Route`] in [`Clients::start_command`].
+//! 3. A command whose keys are in one shard takes the [`FastPath`]: its arguments move from the
+//!    connection into that shard's queue, without a plan or a copy. So does a transaction of such
+//!    commands (`fast_transactions.rs`). Under a read lease, the local replica may answer a read
+//!    instead. Any other command starts by its [`Route`] in [`Clients::start_command`].
 //!
 //! A step that cannot go on returns a [`Wait`], and the client is parked with its command, which
 //! later resumes at step 2. A command that has started has a reply slot, so replies leave in the
@@ -42,19 +43,24 @@
 use std::ops::ControlFlow;
 
 use flotilla_kv::args::Args;
-use flotilla_kv::command::{AclVerb, ConfigVerb, Family, Local, Role, Route, ScriptVerb, Spec};
+use flotilla_kv::command::{
+    AclVerb, ConfigVerb, Family, Local, Role, Route, ScriptVerb, Spec, blocking_timeout,
+};
 use flotilla_kv::rare::Branch;
 use flotilla_node_base::event::{ConnId, Now, PortKind};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_io::Io;
 use flotilla_node_requests::queue::Submission;
 use flotilla_node_requests::{OpenRequests, ReplyTo, Requests};
+use flotilla_node_sharding::{Sampled, Samples};
 use flotilla_node_shards::Shards;
 use flotilla_node_shards::replies::count_work;
 use flotilla_raft::Time;
+use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
-use crate::connection::{Caller, Connection, Next, Start, Wait};
+use crate::connection::{Caller, Client, Connection, Next, Start, Wait};
+use crate::fast_transactions::Starting;
 use crate::leaving::{redirection, turns_away};
 use crate::metadata::MetadataState;
 use crate::metadata::changes::changes_metadata;
@@ -179,9 +185,37 @@ impl Clients {
                 {
                     continue;
                 }
-                NodeCheck::Run if is_current => {
-                    fast_path.start(facts, io, queues, &self.write_limits, &mut caller, spec)
-                }
+                NodeCheck::Run if is_current => match spec.route {
+                    Route::Keyed => {
+                        let samples = &self.stats.samples;
+                        fast_path.start(
+                            facts,
+                            io,
+                            queues,
+                            (&self.write_limits, samples),
+                            &mut caller,
+                            spec,
+                        )
+                    }
+                    Route::Local(Local::Multi) => {
+                        caller.client.begin_transaction();
+                        note_local_reply(&mut self.stats, &caller.client, encode::OK.len());
+                        continue;
+                    }
+                    Route::Exec => {
+                        let gathers = &mut self.gathers;
+                        let parts =
+                            Starting { io, requests: queues, gathers, stats: &mut self.stats };
+                        let started = fast_path.start_transaction(
+                            facts,
+                            parts,
+                            &self.write_limits,
+                            &mut caller,
+                        );
+                        started.map(|()| Start::Done)
+                    }
+                    _ => None,
+                },
                 NodeCheck::Run => None,
                 NodeCheck::Wait(why) => Some(Start::Wait(why)),
                 NodeCheck::Rejected => continue,
@@ -425,15 +459,15 @@ fn reject(caller: &mut Caller, spec: &'static Spec, error: &[u8]) -> NodeCheck {
     if ends_watch { NodeCheck::WatchEnded } else { NodeCheck::Rejected }
 }
 
-/// The path of a command with one key, and the values that all commands of a pipeline share.
-struct FastPath<'a> {
-    shards: &'a Shards,
-    conn: ConnId,
+/// The path of a command that goes whole to one shard, and the values that all commands of a pipeline share.
+pub(crate) struct FastPath<'a> {
+    pub(crate) shards: &'a Shards,
+    pub(crate) conn: ConnId,
     /// The time at which the commands time out.
-    deadline: Time,
+    pub(crate) deadline: Time,
     /// The limits of a request queue.
-    commands_max: usize,
-    bytes_max: usize,
+    pub(crate) commands_max: usize,
+    pub(crate) bytes_max: usize,
 }
 
 impl<'a> FastPath<'a> {
@@ -456,7 +490,7 @@ impl<'a> FastPath<'a> {
         facts: &Facts,
         io: &mut Io,
         requests: &mut Requests,
-        limits: &WriteLimits,
+        (limits, samples): (&WriteLimits, &Samples),
         caller: &mut Caller,
         spec: &Spec,
     ) -> Option<Start> {
@@ -470,6 +504,11 @@ impl<'a> FastPath<'a> {
         let shard = map.owner_in(slot, key)?;
         // `submit.rs` orders a pipeline that changes shards.
         if caller.is_open_outside(shard) || caller.wants_batch() {
+            return None;
+        }
+        // `submit.rs` also samples the keys that are used together (P32).
+        if !spec.has_one_key() && spec.combine.is_none() && !samples.skips(facts, Sampled::Commands)
+        {
             return None;
         }
         let Caller { client, open, .. } = caller;
@@ -523,6 +562,10 @@ fn read_by_lease(
     if spec.is_write() {
         return false;
     }
+    // A command that combines several values is seldom short.
+    if !spec.has_one_key() && spec.combine.is_none() {
+        return false;
+    }
     // The read must not overtake an earlier command of its connection (P8).
     if caller.client.pending() > 0 {
         return false;
@@ -558,11 +601,16 @@ fn read_by_lease(
     if stats.leased_reads.is_multiple_of(SAMPLE_GAP) && spec.uses_keys() {
         stats.key_samples.add(facts, keys_of(client.args()), SAMPLE_GAP);
     }
+    note_local_reply(stats, client, bytes);
+    true
+}
+
+/// Records a reply of this length to a command that has needed no request.
+pub(crate) fn note_local_reply(stats: &mut Stats, client: &Client, bytes: usize) {
     if stats.note_reply(client.timed_command(), bytes) {
         stats.profile.on_reply(client.sender(), std::iter::once(client.args()));
         stats.timing.set_example(ConnId(client.id()), client.args().into());
     }
-    true
 }
 
 /// Returns the first key of a command that goes whole to that key's shard. Returns `None` if the
@@ -575,26 +623,36 @@ fn routing_key<'a>(
     caller: &'a Caller,
     spec: &Spec,
 ) -> Option<&'a [u8]> {
-    // The patterns of `SORT` may name keys of other shards, and so may partners.
+    // Partners may be in other shards.
     let is_fast_path = matches!(spec.route, Route::Keyed)
-        && (spec.has_one_key() || is_read_in_one_shard(facts, spec, caller.client.args()))
-        && spec.role != Role::Sort
+        && goes_whole_to_one_shard(facts, spec, caller.client.args())
         && (!spec.may_use_partners(caller.client.args()) || facts.data_shards.len() == 1)
         && (caller.client.port_kind() == PortKind::Plain
             || CommandPlanner::of(facts, io, shards).is_well_routed(&caller.client, spec));
     if is_fast_path { caller.client.args().first() } else { None }
 }
 
-/// Whether a command is a short `MGET` or the like, and one shard has all its keys. Such a read
-/// needs no split by slot.
+/// Whether a command with keys is one request to the shard of its first argument, and can't block.
+#[inline(always)]
+pub(crate) fn goes_whole_to_one_shard(facts: &Facts, spec: &Spec, args: Args<'_>) -> bool {
+    // The patterns of `SORT` may name keys of other shards.
+    spec.role != Role::Sort && (spec.has_one_key() || has_keys_of_one_shard(facts, spec, args))
+}
+
+/// The same for a command that may have several keys.
 #[inline(never)]
-fn is_read_in_one_shard(facts: &Facts, spec: &Spec, args: Args<'_>) -> bool {
+fn has_keys_of_one_shard(facts: &Facts, spec: &Spec, args: Args<'_>) -> bool {
     // The name and 255 keys, as in a part that the planner makes for one shard.
     const WORDS_MAX: usize = 256;
+    let stays_whole = match spec.combine {
+        // A write that can be split has a part for each slot.
+        Some(_) if spec.is_write() => spec.only_key(args).is_some(),
+        Some(_) => args.len() <= WORDS_MAX,
+        None => spec.first_key == 1 && blocking_timeout(args).is_none(),
+    };
     let has_one_owner = |map| shard_of(spec, args, map).is_some_and(|(.., is_common)| is_common);
-    spec.combine.is_some()
-        && !spec.is_write()
-        && args.len() <= WORDS_MAX
+    stays_whole
+        && !spec.may_use_partners(args)
         && (facts.data_shards.len() == 1 || facts.map.as_ref().is_some_and(has_one_owner))
 }
 

@@ -1,7 +1,7 @@
 //! Drives the [`scripts`](super::scripts) of clients, and carries out their outcomes.
 //!
 //! `EVAL`, `FCALL` and their variants start here. A call whose declared keys are in one shard goes
-//! to that shard's log as a script job, and every replica runs the script. A call on keys of
+//! to that shard's log, and every replica runs the script. A call on keys of
 //! several shards goes to the coordinator.
 //!
 //! A shard may undo a script and send it back: the script has used a key of another shard, or a
@@ -12,19 +12,21 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Local, Route, ScriptVerb, Spec, SubscriptionKind, find, resolve};
+use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::ScriptNotes;
 use flotilla_node_base::event::{ConnId, Now};
 use flotilla_node_base::facts::Facts;
 use flotilla_node_coordinator::gather::{Gather, Member};
 use flotilla_node_io::Io;
-use flotilla_node_requests::ReplyTo;
+use flotilla_node_requests::queue::Submission;
+use flotilla_node_requests::{OpenRequests, ReplyTo, Request, RequestKind};
 use flotilla_node_sharding::ShardingState;
 use flotilla_node_shards::Shards;
 
-use crate::connection::{Next, Queued, Start, Wait};
+use crate::connection::{Caller, Next, Queued, Start, Wait};
 use crate::scripts::{
-    Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, ScriptCommands, Scripts,
-    Suspended, is_script,
+    Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, PlannedCall, ScriptCommands,
+    Scripts, Suspended, is_script,
 };
 use crate::users::audit;
 use crate::{Backend, Clients};
@@ -48,33 +50,97 @@ impl Clients {
         let Self { scripts, connections, pubsub, stats, .. } = self;
         let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
         let view = NodeView::new(facts, backend.shards, pubsub, connections, stats);
-        let (call, pipelining) = match scripts.plan(&view, client, spec) {
-            Ok(planned) => planned,
+        let call = match scripts.plan(&view, client, spec) {
+            Ok(call) => call,
             Err(error) => {
                 connections.reply(conn, &error.into_reply());
                 return Start::Done;
             }
         };
-        if pipelining != Pipelining::Free && client.pending() > 0 {
+        if call.pipelining != Pipelining::Free && client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
-        if call.first_request().spans_shards {
-            let requests = scripts.for_node(&view, client.user(), call);
+        let command = io.pool.copy(client.args());
+        if call.spans_shards() {
+            let requests = scripts.for_node(&view, client.user(), call.into_commands(command));
             return self.start_cross_shard(facts, io, backend, conn, spec, (requests, None));
         }
         // A script goes through the log, even if it only reads.
         let is_write = true;
-        if let Some(why) = self.prepare_to_submit(
-            facts,
-            backend.shards,
-            backend.requests,
-            conn,
-            is_write,
-            call.requests(),
-        ) {
+        let request = [Request::whole(call.shard(), WHOLE_SHARD, command)];
+        let Backend { shards, requests, .. } = backend;
+        if let Some(why) = self.prepare_to_submit(facts, shards, requests, conn, is_write, &request)
+        {
             return Start::Wait(why);
         }
-        self.start_job(facts, io, backend, conn, call, pipelining)
+        let [request] = request;
+        if call.pipelining == Pipelining::Free {
+            self.start_pipelined(facts, backend, conn, call, request.into_args());
+            return Start::Done;
+        }
+        let is_batched = call.pipelining == Pipelining::Batched;
+        self.start_job(
+            facts,
+            io,
+            backend,
+            conn,
+            call.into_commands(request.into_args()),
+            is_batched,
+        )
+    }
+
+    /// Queues a call like any write. `command` is a copy of the client's current one.
+    fn start_pipelined(
+        &mut self,
+        facts: &Facts,
+        backend: &mut Backend<'_>,
+        conn: ConnId,
+        call: PlannedCall,
+        command: ArgsBuf,
+    ) {
+        let Self { scripts, connections, pubsub, stats, .. } = self;
+        let view = NodeView::new(facts, backend.shards, pubsub, connections, stats);
+        let Some(Caller { client, open, .. }) = connections.get_mut(conn) else { return };
+        let shard = call.shard();
+        // The call was planned by the slot map, so its shard has a queue.
+        let Some(mut queue) = backend.requests.queue(shard) else { return };
+        let place = client.defer_with_copy(command, Vec::new());
+        let (run, args) =
+            scripts.begin_pipelined(&view, client.user(), call, client.args(), conn, place);
+        let reply_to = ReplyTo::Script { conn, run, part: 0 };
+        let submission = Submission::single(WHOLE_SHARD, args, reply_to, facts.request_deadline());
+        queue.submit(
+            RequestKind::Write,
+            submission,
+            open.get_or_insert(shard, OpenRequests::default),
+        );
+    }
+
+    /// Handles a shard's reply to a part of a run.
+    pub(super) fn on_script_reply(
+        &mut self,
+        facts: &Facts,
+        io: &mut Io,
+        backend: &mut Backend<'_>,
+        run: u64,
+        part: usize,
+        answer: &[u8],
+    ) {
+        if let Some(call) = self.scripts.take_pipelined(run) {
+            let conn = call.conn;
+            if let Some((notes, reply)) = ScriptNotes::with_bare_reply(answer) {
+                self.scripts.end_pipelined(facts, &call, reply);
+                self.tracking.on_script_end(conn, &notes.calls);
+                self.record_notes(facts, io, backend.sharding, conn, notes);
+                return self.answer_combined(facts, io, backend, conn, call.place, reply);
+            }
+            // The job of a client that has gone never restarts, and so needs no command.
+            let stored =
+                self.connections.get_mut(conn).and_then(|it| it.client.stored_command(call.place));
+            let command = stored.and_then(|it| it.commands().next()).map_or_default(ArgsBuf::from);
+            self.scripts.continue_as_job(run, *call, command);
+        }
+        self.drive_scripts(facts, io, backend, |it, env| it.on_reply(env, run, part, answer));
     }
 
     /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
@@ -106,17 +172,12 @@ impl Clients {
         backend: &mut Backend<'_>,
         conn: ConnId,
         mut calls: ScriptCommands,
-        pipelining: Pipelining,
+        is_batched: bool,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let place = caller.client.defer_with_command();
-        if pipelining == Pipelining::Free {
-            let job = Job::pipelined(conn, calls, place);
-            self.submit_job(facts, io, backend, job);
-            return Start::Done;
-        }
         let mut places = vec![place];
-        let next = if pipelining == Pipelining::Batched {
+        let next = if is_batched {
             self.add_calls(facts, backend.shards, conn, &mut calls, &mut places)
         } else {
             None
@@ -160,12 +221,12 @@ impl Clients {
             let view = NodeView::new(facts, shards, pubsub, connections, stats);
             // A call with an error stays out, and gets that error when it starts by itself.
             let planned = scripts.plan(&view, &connections.get(conn)?.client, spec).ok();
-            let joins = |(call, how): &(ScriptCommands, Pipelining)| {
-                *how != Pipelining::Alone && call.first_request().shard == shard
-            };
-            let Some((call, _)) = planned.filter(joins) else { return Some(spec) };
-            places.push(connections.get_mut(conn)?.client.defer_with_command());
-            calls.push(call);
+            let joins =
+                |call: &PlannedCall| call.pipelining != Pipelining::Alone && call.shard() == shard;
+            let Some(call) = planned.filter(joins) else { return Some(spec) };
+            let client = &mut connections.get_mut(conn)?.client;
+            places.push(client.defer_with_command());
+            calls.push(call.into_commands(client.args().into()));
         }
         None
     }

@@ -63,6 +63,7 @@ mod dispatch;
 mod drops_in_steps;
 mod eval;
 pub mod exec;
+mod fast_transactions;
 mod indexes;
 mod invalidations;
 pub mod leaving;

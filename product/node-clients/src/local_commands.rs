@@ -9,7 +9,6 @@
 //! and so only a command that stands alone makes it. The caller also has the action of a
 //! `CONFIG SET` with such a change, since that command changes all of its settings or none.
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::command::{AclVerb, ClusterVerb, Local, Route, Spec, resolve};
 use flotilla_kv::internal::set_eviction_policy;
@@ -24,6 +23,7 @@ use flotilla_resp::encode;
 use flotilla_shard::sharding::to_json;
 
 use crate::connection::{ClientChange, Closing, Queued, Start};
+use crate::dispatch::note_local_reply;
 use crate::local::{self, Change, NodeAction, Reconfigured};
 use crate::settings::table::MAX_MEMORY;
 use crate::status::report::Overview;
@@ -124,10 +124,8 @@ impl Clients {
 
     /// Records a reply of this length to a command that the node has just answered itself.
     pub(super) fn record_local_reply(&mut self, conn: ConnId, bytes: usize) {
-        if let Some(caller) = self.connections.get(conn)
-            && self.stats.note_reply(caller.client.timed_command(), bytes)
-        {
-            self.set_example(conn, ArgsBuf::from(caller.client.args()));
+        if let Some(caller) = self.connections.get(conn) {
+            note_local_reply(&mut self.stats, &caller.client, bytes);
         }
     }
 

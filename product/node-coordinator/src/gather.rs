@@ -15,7 +15,7 @@ use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
 use flotilla_kv::execute::{
     MAX_REPLY_BYTES, NEEDS_MEMORY, OUT_OF_MEMORY, compound, read_reply_error, reply_too_long,
 };
-use flotilla_node_base::id_map::IdMap;
+use flotilla_node_base::id_map::IdHashMap;
 use flotilla_node_requests::errors::{ABORTED, PARTLY_APPLIED};
 use flotilla_node_requests::shard_reply::{
     ErrorCode, KEYS_MOVED, error_text, is_error, is_refusal, is_uncertain,
@@ -26,6 +26,8 @@ use flotilla_resp::encode;
 const FULL_REPLIES_MAX: usize = 4;
 /// The header of an array is at most this long.
 const ARRAY_HEADER_BYTES_MAX: usize = 23;
+/// The first size of the buffer for replies, which suffices for a few writes.
+const REPLIES_BYTES_MIN: usize = 32;
 
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
@@ -43,6 +45,8 @@ pub struct Gather {
     /// The replies so far, in the order of their arrival; empty once they are too long to send. The
     /// parts' ranges then point past the end, so each reader checks `is_too_long` first.
     replies: Vec<u8>,
+    /// Whether any of them is an error.
+    has_error: bool,
     /// Bytes of the replies so far.
     bytes: usize,
     /// The longest reply to a read by the node's free memory, if the command knows that.
@@ -54,7 +58,7 @@ pub struct Gather {
 /// [`ReplyTo::Part`]: flotilla_node_requests::ReplyTo::Part
 #[derive(Debug, Default)]
 pub struct Gathers {
-    all: IdMap<u64, Gather>,
+    all: IdHashMap<u64, Box<Gather>>,
     last_id: u64,
 }
 
@@ -62,12 +66,12 @@ impl Gathers {
     /// Adds a command, and returns its id.
     pub fn insert(&mut self, gather: Gather) -> u64 {
         self.last_id += 1;
-        self.all.insert(self.last_id, gather);
+        self.all.insert(self.last_id, Box::new(gather));
         self.last_id
     }
 
     /// Stores the reply of one part. Removes and returns the command once no reply is missing.
-    pub fn on_reply(&mut self, id: u64, part: usize, reply: &[u8]) -> Option<Gather> {
+    pub fn on_reply(&mut self, id: u64, part: usize, reply: &[u8]) -> Option<Box<Gather>> {
         let is_complete = self.all.get_mut(&id)?.answer(part, reply);
         if is_complete { self.all.remove(&id) } else { None }
     }
@@ -84,6 +88,8 @@ enum GatherKind {
         has_check: bool,
         members: Vec<Member>,
     },
+    /// A transaction without a check, of which each command is one part.
+    PlainTransaction,
     /// A batch of pipelined commands, each with its own reply.
     Batch(Vec<Member>),
 }
@@ -155,6 +161,16 @@ impl Gather {
         Self::of(place, is_write, GatherKind::Transaction { has_check: false, members }, positions)
     }
 
+    /// Starts gathering a transaction of `count` commands, each of which is one part.
+    pub fn of_plain_transaction(place: u64, is_write: bool, count: usize) -> Self {
+        Self::of(
+            place,
+            is_write,
+            GatherKind::PlainTransaction,
+            std::iter::repeat_n(Vec::new(), count),
+        )
+    }
+
     /// Makes a transaction's first part a check that decides if the other parts run.
     pub fn with_leading_check(mut self) -> Self {
         if let GatherKind::Transaction { has_check, .. } = &mut self.kind {
@@ -183,10 +199,15 @@ impl Gather {
         Self { is_watch: true, ..Self::new(place, true, Merge::Combine(Combine::AllOk), positions) }
     }
 
-    fn of(place: u64, is_write: bool, kind: GatherKind, positions: Vec<Vec<u32>>) -> Self {
-        let missing = positions.len();
+    fn of(
+        place: u64,
+        is_write: bool,
+        kind: GatherKind,
+        positions: impl IntoIterator<Item = Vec<u32>>,
+    ) -> Self {
         let part = |positions| GatheredPart { reply: None, positions };
-        let parts = positions.into_iter().map(part).collect();
+        let parts: Vec<_> = positions.into_iter().map(part).collect();
+        let missing = parts.len();
         Self {
             place,
             is_write,
@@ -194,7 +215,8 @@ impl Gather {
             kind,
             parts,
             missing,
-            replies: Vec::new(),
+            replies: Vec::with_capacity(REPLIES_BYTES_MIN),
+            has_error: false,
             bytes: 0,
             bytes_max: None,
         }
@@ -227,6 +249,7 @@ impl Gather {
         }
         self.replies.clear();
         self.missing = self.parts.len();
+        self.has_error = false;
         self.bytes = 0;
     }
 
@@ -269,6 +292,7 @@ impl Gather {
             return self.missing == 0;
         }
         self.missing -= 1;
+        self.has_error |= is_error(reply);
         self.parts[part].reply = Some(self.bytes..self.bytes + reply.len());
         self.bytes += reply.len();
         if self.is_too_long() {
@@ -292,7 +316,7 @@ impl Gather {
             GatherKind::Batch(members) => {
                 members.len().min(FULL_REPLIES_MAX) * bytes_max.min(MAX_REPLY_BYTES)
             }
-            GatherKind::Command(_) | GatherKind::Transaction { .. } => 0,
+            _ => 0,
         };
         !self.is_write && self.bytes > bytes_max.max(of_batch)
     }
@@ -302,7 +326,7 @@ impl Gather {
         self.bytes_max.map_or_else(|| reply_too_long(MAX_REPLY_BYTES), read_reply_error)
     }
 
-    /// The replies that have arrived, in the order of the parts.
+    /// The replies that have arrived, each with the positions of its keys.
     fn answered(&self) -> Vec<PartReply<'_>> {
         let parts = self.parts.iter();
         let answered = parts.filter_map(|part| Some((self.reply_of(part)?, &part.positions)));
@@ -332,60 +356,96 @@ impl Gather {
     /// becomes the reply. `UNCERTAIN` takes precedence over other errors, because the client cannot
     /// safely retry it.
     pub fn combined(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.write_combined(&mut out);
+        out
+    }
+
+    /// Appends the reply of [`Self::combined`].
+    pub fn write_combined(&self, out: &mut Vec<u8>) {
         if self.is_too_long() {
-            return self.length_error();
+            return out.append(&mut self.length_error());
         }
-        let replies = || self.parts.iter().filter_map(|part| self.reply_of(part));
-        if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
-            return uncertain.to_vec();
+        if self.has_error
+            && let Some(error) = self.error_of_all()
+        {
+            return out.extend_from_slice(error);
+        }
+        match &self.kind {
+            GatherKind::Batch(members) => answer_each(members, &self.answered(), out),
+            GatherKind::Command(combine) => combine.replies(&self.answered(), out),
+            GatherKind::Transaction { has_check, members } => {
+                let parts = self.answered();
+                if !self.refuses_transaction(out) {
+                    answer_members(*has_check, members, &parts, out);
+                }
+            }
+            GatherKind::PlainTransaction => {
+                if !self.refuses_transaction(out) {
+                    out.reserve(ARRAY_HEADER_BYTES_MAX + self.bytes);
+                    encode::array_header(out, self.parts.len());
+                    self.replies().for_each(|reply| out.extend_from_slice(reply));
+                }
+            }
+        }
+    }
+
+    /// The replies that have arrived, in the order of the parts.
+    fn replies(&self) -> impl Iterator<Item = &[u8]> {
+        self.parts.iter().filter_map(|part| self.reply_of(part))
+    }
+
+    /// The error that replaces the whole reply, whatever the kind of request.
+    #[cold]
+    fn error_of_all(&self) -> Option<&[u8]> {
+        if let Some(uncertain) = self.replies().find(|reply| is_uncertain(reply)) {
+            return Some(uncertain);
         }
         // The node plans the command again by the new slot map (P14).
-        if replies().any(|reply| reply == KEYS_MOVED) {
-            return KEYS_MOVED.to_vec();
+        if self.replies().any(|reply| reply == KEYS_MOVED) {
+            return Some(KEYS_MOVED);
         }
         // After a retryable error the client would apply the successful parts twice.
-        if self.is_write && replies().any(is_refusal) && !replies().all(is_refusal) {
+        if self.is_write && self.replies().any(is_refusal) && !self.replies().all(is_refusal) {
             // A `WATCH` changes no data, so its client may learn that a script is in the way.
             let is_busy = |reply: &&[u8]| ErrorCode::of(reply) == Some(ErrorCode::BusyScript);
-            if self.is_watch
-                && let Some(busy) = replies().find(is_busy)
-            {
-                return busy.to_vec();
-            }
-            return PARTLY_APPLIED.to_vec();
+            let busy = self.replies().find(is_busy).filter(|_| self.is_watch);
+            return Some(busy.unwrap_or(PARTLY_APPLIED));
         }
-        let parts = self.answered();
-        let mut out = Vec::new();
-        match &self.kind {
-            GatherKind::Batch(members) => answer_each(members, &parts, &mut out),
-            GatherKind::Command(combine) => combine.replies(&parts, &mut out),
-            GatherKind::Transaction { has_check, members } => {
-                answer_members(*has_check, members, &parts, &mut out);
-            }
+        None
+    }
+
+    /// Appends the error of a transaction that has not run, and returns whether there is one. All
+    /// parts share one entry or one read, so if one part was rejected, all were.
+    fn refuses_transaction(&self, out: &mut Vec<u8>) -> bool {
+        if !self.has_error {
+            return false;
         }
-        out
+        if let Some(refusal) = self.replies().find(|reply| is_refusal(reply)) {
+            out.extend_from_slice(refusal);
+            return true;
+        }
+        // A shard has refused the whole transaction for its memory (P35, P41).
+        let is_out_of_memory = |reply: &[u8]| {
+            let texts = [OUT_OF_MEMORY, NEEDS_MEMORY].map(str::as_bytes);
+            is_error(reply) && texts.contains(&error_text(reply).trim_ascii_end())
+        };
+        let Some(first) = self.replies().next().filter(|_| self.replies().all(is_out_of_memory))
+        else {
+            return false;
+        };
+        out.extend([ABORTED, error_text(first)].concat());
+        true
     }
 }
 
-/// Encodes an array with the reply of each command. All parts share one entry or one read, so if
-/// one part was rejected, all were.
+/// Encodes an array with the reply of each command.
 fn answer_members(
     has_check: bool,
     members: &[Member],
     mut parts: &[PartReply<'_>],
     out: &mut Vec<u8>,
 ) {
-    if let Some(refused) = parts.iter().find(|part| is_refusal(part.reply)) {
-        return out.extend_from_slice(refused.reply);
-    }
-    // A shard has refused the whole transaction for its memory (P35, P41).
-    let is_out_of_memory = |part: &PartReply<'_>| {
-        let texts = [OUT_OF_MEMORY, NEEDS_MEMORY].map(str::as_bytes);
-        is_error(part.reply) && texts.contains(&error_text(part.reply).trim_ascii_end())
-    };
-    if !parts.is_empty() && parts.iter().all(is_out_of_memory) {
-        return out.extend([ABORTED, error_text(parts[0].reply)].concat());
-    }
     if has_check && let Some((check, rest)) = parts.split_first() {
         // The shard has skipped the commands; for a broken watch the reply is null.
         if check.reply != encode::OK {

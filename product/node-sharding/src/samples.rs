@@ -13,6 +13,9 @@ use flotilla_raft::Time;
 /// The most samples of each kind in one unit of recurrence, by default a second.
 const SAMPLES_MAX: u64 = 100;
 
+/// In one shard, groups matter only for a later split. Samples are then so many times rarer.
+const ONE_SHARD_FACTOR: u64 = 5;
+
 /// After a rest, about this many calls in a row are sampled.
 const BURST_SAMPLES: u64 = 8;
 
@@ -46,17 +49,33 @@ impl Samples {
     ///
     /// The caller passes a sampled call on before it asks again, since all kinds share `weight`.
     pub fn take(&self, facts: &Facts, kind: Sampled) -> bool {
-        let used = &self.used[kind as usize];
-        let now = facts.last_now.time;
-        let interval = facts.options.recurrence_ms * 1_000 / SAMPLES_MAX;
-        let finds_groups = interval > 0;
-        let is_due = finds_groups && used.get() < now + BURST_SAMPLES * interval;
-        let skipped = &self.skipped[kind as usize];
-        skipped.set(skipped.get() + 1);
-        if is_due {
-            self.weight.set(skipped.take());
-            used.set(used.get().max(now) + interval);
+        if self.skips(facts, kind) {
+            return false;
         }
-        is_due
+        self.weight.set(self.skipped[kind as usize].take() + 1);
+        let used = &self.used[kind as usize];
+        used.set(used.get().max(facts.last_now.time) + interval_micros(facts, kind));
+        true
     }
+
+    /// Counts a call that is not due to be sampled. Returns false, and counts nothing, for one that is.
+    #[inline]
+    pub fn skips(&self, facts: &Facts, kind: Sampled) -> bool {
+        let interval = interval_micros(facts, kind);
+        let finds_groups = interval > 0;
+        let used = self.used[kind as usize].get();
+        let is_due = finds_groups && used < facts.last_now.time + BURST_SAMPLES * interval;
+        let skipped = &self.skipped[kind as usize];
+        skipped.set(skipped.get() + u64::from(!is_due));
+        !is_due
+    }
+}
+
+/// The usual time between two samples of a kind; 0 if the node finds no groups.
+#[inline]
+fn interval_micros(facts: &Facts, kind: Sampled) -> u64 {
+    let interval = facts.options.recurrence_ms * 1_000 / SAMPLES_MAX;
+    // The samples of scripts also show their undeclared keys to `FLOTILLA TOP`.
+    let can_wait = facts.data_shards.len() == 1 && !matches!(kind, Sampled::Scripts);
+    if can_wait { ONE_SHARD_FACTOR * interval } else { interval }
 }

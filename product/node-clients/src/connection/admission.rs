@@ -50,18 +50,43 @@ impl Client {
                 if !is_long
                     && spec.padding_of(args) <= options.affordable_padding_bytes
                     && (level >= FEATURE_LEVEL || spec.level_of(args) <= level)
-                    && !self.transaction.is_open()
                     && !self.is_resp2_subscriber()
                     && self.connected.port_kind != PortKind::Sentinel
                     && (renames.is_empty() || !renames.has_renamed(spec))
                     && spec.argument_error(args).is_none()
                     && self.session.identity.may(spec, args) =>
             {
+                if self.transaction.is_open() {
+                    return self.admit_in_transaction(spec, options, level);
+                }
                 self.add_context(spec);
                 Some(spec)
             }
-            _ => self.admit_slowly(options, level).inspect(|spec| self.add_context(spec)),
+            _ => self.admit_slowly(options, level),
         }
+    }
+
+    /// Like `admit` inside `MULTI`, for a command that would pass outside.
+    #[inline(never)]
+    fn admit_in_transaction(
+        &mut self,
+        spec: &'static Spec,
+        options: &Options,
+        level: u8,
+    ) -> Option<&'static Spec> {
+        if spec.route == Route::Exec {
+            self.add_context(spec);
+            return Some(spec);
+        }
+        if !self.transaction.takes_as_is(spec) {
+            return self.admit_slowly(options, level);
+        }
+        let mut out = std::mem::take(&mut self.scratch);
+        out.clear();
+        self.queue(spec, options, level, &mut out);
+        self.reply(&out);
+        self.scratch = out;
+        None
     }
 
     /// Adds the client's context for the shard to the arguments: the database, the protocol if
@@ -101,7 +126,7 @@ impl Client {
             self.reply(&out);
         }
         self.scratch = out;
-        admitted
+        admitted.inspect(|spec| self.add_context(spec))
     }
 
     /// Finds the request's command. Returns `None` after writing the error to `out`, if the request

@@ -74,9 +74,13 @@ impl Connections {
                 self.output_buffers.converting += conversion.cost;
                 self.conversions.push_back((conn, conversion));
             }
-            let must_send = caller.client.has_output();
-            let mut bytes = if must_send { io.pool.short() } else { Vec::new() };
-            let is_over = caller.client.take_output(&mut bytes) || caller.should_close();
+            let is_held_back = caller.client.replies.awaits_exec();
+            let must_send = caller.client.has_output() && !is_held_back;
+            // The client gets this buffer in exchange, and its next output will be about as long.
+            let length = caller.client.replies.ready_bytes();
+            let mut bytes = if must_send { io.pool.bytes(length) } else { Vec::new() };
+            let is_over =
+                !is_held_back && (caller.client.take_output(&mut bytes) || caller.should_close());
             let backlog_bytes = caller.client.replies.backlog_bytes();
             // A client that reads gets its backlog first.
             let is_over = is_over && (backlog_bytes == 0 || caller.client.unsent() > 0);

@@ -14,10 +14,14 @@
 use flotilla_access::DenialContext;
 use flotilla_kv::command::{AclVerb, Family, FlotillaVerb, Local, Route, Spec};
 use flotilla_kv::{Args, ArgsBuf};
+use flotilla_node_base::event::PortKind;
 use flotilla_node_base::limits::{SEARCHES_BYTES_MAX, SEARCHES_MAX};
 use flotilla_resp::{encode, parse_i64};
 
 use super::Client;
+
+/// The reply to a queued command.
+pub(super) const QUEUED: &[u8] = b"+QUEUED\r\n";
 
 /// The overhead of a queued command beyond its arguments, bytes.
 const COMMAND_BYTES: usize = 128;
@@ -39,7 +43,7 @@ pub(super) enum Transaction {
     #[default]
     Closed,
     /// `MULTI` has opened a transaction.
-    Open(Box<Queue>),
+    Open(Queue),
 }
 
 /// The commands since `MULTI`.
@@ -82,12 +86,12 @@ impl Transaction {
 
     /// Opens a transaction.
     pub(super) fn begin() -> Self {
-        Self::Open(Box::default())
+        Self::Open(Queue::default())
     }
 
     /// A transaction with these commands, for an `EXEC` that starts again. The size counts as 0.
     pub(super) fn of(commands: Vec<Queued>) -> Self {
-        Self::Open(Box::new(Queue { commands, ..Queue::default() }))
+        Self::Open(Queue { commands, ..Queue::default() })
     }
 
     /// Whether a transaction is open.
@@ -182,6 +186,13 @@ impl Transaction {
         self.is_open() && !matches!(spec.route, Route::Exec | Route::Local(Local::Discard))
     }
 
+    /// Whether a command is to be queued, and has keys or is a script, which no rule here rejects.
+    #[inline]
+    pub(super) fn takes_as_is(&self, spec: &Spec) -> bool {
+        matches!(spec.route, Route::Keyed | Route::Script(_))
+            && matches!(self, Self::Open(queue) if queue.conflict_with_searches(spec).is_none())
+    }
+
     /// Queues a command, or aborts the transaction if the queue would exceed `bytes_max`. Writes
     /// the reply to `out`. `databases` is the number of databases that the client may select.
     pub(super) fn queue(
@@ -210,7 +221,7 @@ impl Transaction {
             queue.database = index.filter(|index| *index < databases).or(queue.database);
         }
         queue.commands.push(Queued { spec, args: ArgsBuf::from(args), denied: None, reply: None });
-        encode::simple(out, b"QUEUED");
+        out.extend_from_slice(QUEUED);
     }
 }
 
@@ -237,9 +248,29 @@ impl Client {
         self.queued().and_then(<[_]>::first).is_some_and(|queued| is_search(queued.spec))
     }
 
+    /// Opens a transaction, and replies to `MULTI`.
+    pub(crate) fn begin_transaction(&mut self) {
+        self.transaction = Transaction::begin();
+        self.reply(encode::OK);
+    }
+
     /// Whether the client is in a transaction with no rejected command.
     pub(crate) fn may_execute(&self) -> bool {
         self.transaction.is_open() && !self.transaction.is_refused()
+    }
+
+    /// Whether the transaction may execute, and needs no check of a watch, of slots or of cached keys.
+    pub(crate) fn has_plain_transaction(&self) -> bool {
+        self.may_execute()
+            && self.watch.keys() == 0
+            && self.port_kind() == PortKind::Plain
+            && self.tracker.is_none()
+            && self.pending_session.is_none()
+    }
+
+    /// Whether the client's user may execute a command now.
+    pub(crate) fn may(&self, spec: &Spec, args: Args<'_>) -> bool {
+        self.session.identity.may(spec, args)
     }
 
     /// The commands of the transaction that `EXEC` ends.

@@ -25,6 +25,7 @@ use flotilla_kv::command::Route;
 use flotilla_kv::execute::{COPY_WORK_PER_BYTE, charge};
 use flotilla_resp::{downgrade, encode};
 
+use super::queueing::QUEUED;
 use super::shared_messages::Backlog;
 use super::{Protocol, StartedCommand};
 use crate::stats::timing::TimedCommand;
@@ -52,6 +53,9 @@ impl From<Protocol> for Encoding {
 
 /// The held buffer is compacted only when more than this many bytes are unused.
 const SLACK_BYTES_MAX: usize = 64 << 10;
+
+/// More replies to queued commands leave at once: they fill a packet of their own.
+const HELD_BACK_BYTES_MAX: usize = 1 << 10;
 
 /// An aggregate reply above this length is converted to RESP2 by a job.
 const CONVERTED_INLINE_BYTES_MAX: usize = 1 << 20;
@@ -202,12 +206,18 @@ impl Replies {
 
     /// Stores the command of a reserved reply slot.
     pub(super) fn store_command(&mut self, place: u64, command: StartedCommand) {
+        if self.commands.back().is_none_or(|(last, _)| *last < place) {
+            return self.commands.push_back((place, command));
+        }
         self.commands
             .insert(self.commands.partition_point(|(known, _)| *known < place), (place, command));
     }
 
     /// Takes the stored command of a reply slot, if any.
     pub(super) fn take_command(&mut self, place: u64) -> Option<StartedCommand> {
+        if let Some((_, command)) = self.commands.pop_front_if(|(first, _)| *first == place) {
+            return Some(command);
+        }
         let at = self.commands.binary_search_by_key(&place, |(known, _)| *known).ok()?;
         self.commands.remove(at).map(|(_, command)| command)
     }
@@ -379,6 +389,20 @@ impl Replies {
         }
     }
 
+    /// Whether the ready bytes are only the `OK` and the `QUEUED`s of a transaction that has
+    /// started. They wait for its reply, which saves a packet and a wakeup of the client.
+    #[inline]
+    pub(super) fn awaits_exec(&self) -> bool {
+        let Some(ReplyState::Waiting(_, command)) = self.places.front() else { return false };
+        command.spec.is_some_and(|spec| spec.route == Route::Exec)
+            && self.backlog.is_none()
+            && self.ready.len() <= HELD_BACK_BYTES_MAX
+            && self
+                .ready
+                .strip_prefix(encode::OK)
+                .is_some_and(|rest| rest.chunks(QUEUED.len()).all(|reply| reply == QUEUED))
+    }
+
     /// Appends the ready bytes to `out`. If `out` is empty, swaps the buffers instead, which saves
     /// a copy.
     pub(super) fn take(&mut self, out: &mut Vec<u8>) {
@@ -480,6 +504,7 @@ fn write_as(encoding: Encoding, resp3: &[u8], out: &mut Vec<u8>) {
         Encoding::Resp3 => out.extend_from_slice(resp3),
         // `+OK`, the reply of most writes, is the same in both protocols.
         Encoding::Resp2 if resp3 == encode::OK => encode::ok(out),
+        Encoding::Resp2 if resp3 == QUEUED => out.extend_from_slice(QUEUED),
         Encoding::Silent => {}
         Encoding::Resp2 => {
             charge(resp3.len() as u64 * DOWNGRADE_WORK_PER_BYTE);

@@ -139,6 +139,11 @@ impl Client {
         self.replies.defer(encoding, self.timed_command())
     }
 
+    /// The reply slot that the next [`Client::defer`] reserves.
+    pub(crate) fn next_place(&self) -> u64 {
+        self.replies.open_reply_slots().end
+    }
+
     /// Sets the reply of a deferred command, given in RESP3. Does nothing if the reply slot is
     /// unknown or already filled.
     pub fn fill(&mut self, place: u64, resp3: &[u8]) {

@@ -361,6 +361,11 @@ impl Connection<'_> {
         }
     }
 
+    /// Whether any client runs `MONITOR`.
+    pub(crate) fn has_monitors(&self) -> bool {
+        self.monitors.has_any()
+    }
+
     /// Whether `CLIENT PAUSE` delays this command.
     #[inline]
     pub(crate) fn is_paused(&self, spec: &Spec) -> bool {

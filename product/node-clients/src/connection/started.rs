@@ -45,6 +45,11 @@ impl StartedCommand {
         !self.queued.is_empty()
     }
 
+    /// The command's own arguments.
+    pub(crate) fn into_args(self) -> ArgsBuf {
+        self.args
+    }
+
     /// The command as the slow log shows it.
     pub(crate) fn shortened(&self) -> ArgsBuf {
         let mut command = shortened(self.args.as_args());
@@ -62,6 +67,14 @@ impl Client {
     /// Like `defer`, and stores a copy of the command for [`Client::take_command`].
     pub(crate) fn defer_with_command(&mut self) -> u64 {
         self.defer_with_watch(None)
+    }
+
+    /// Like `defer_with_command`, with a copy that the caller has made, and the commands of a
+    /// transaction.
+    pub(crate) fn defer_with_copy(&mut self, args: ArgsBuf, queued: Vec<Queued>) -> u64 {
+        let place = self.defer();
+        self.replies.store_command(place, StartedCommand { queued, ..self.started(args) });
+        place
     }
 
     /// Like `defer_with_command` for `WATCH`, and adds its keys to the watch.

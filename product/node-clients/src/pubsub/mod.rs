@@ -393,6 +393,11 @@ impl PubSub {
         })
     }
 
+    /// Whether [`Self::subscriptions`] has any.
+    pub(crate) fn has_subscriptions(&self) -> bool {
+        Topic::ALL.into_iter().any(|topic| !self.subscribers.totals(topic).is_empty())
+    }
+
     /// The number of channels, patterns and shard channels with a local subscriber.
     pub fn local_counts(&self) -> [usize; 3] {
         Topic::ALL.map(|topic| self.subscribers.local(topic).len())

@@ -151,9 +151,8 @@ impl Catalog {
         let mut script = match spec.route {
             Route::Script(ScriptSource::Function) => self.function(metadata, first)?,
             Route::Script(ScriptSource::Sha1) => {
-                let name = parse_sha1(first);
-                let found = name.and_then(|name| Some((name, self.text(metadata, name)?)));
-                let (name, text) = found.ok_or(ScriptError::Unknown(NO_SCRIPT))?;
+                let (name, text) =
+                    self.text(metadata, first).ok_or(ScriptError::Unknown(NO_SCRIPT))?;
                 Script::new(name, text)?
             }
             _ => {
@@ -175,8 +174,7 @@ impl Catalog {
         let mut reply = Vec::new();
         encode::array_header(&mut reply, names.len());
         for name in names {
-            let text = parse_sha1(name).and_then(|name| self.text(metadata, name));
-            encode::integer(&mut reply, i64::from(text.is_some()));
+            encode::integer(&mut reply, i64::from(self.text(metadata, name).is_some()));
         }
         reply
     }
@@ -212,19 +210,20 @@ impl Catalog {
         name: &[u8],
     ) -> Option<Vec<u8>> {
         const BYTES_MAX: usize = 120;
-        let text = self.text(metadata, parse_sha1(name)?)?;
+        let (_, text) = self.text(metadata, name)?;
         Some(text.bytes().iter().take(BYTES_MAX).copied().collect())
     }
 
-    /// The text with this SHA-1, from the cache or else from `SCRIPT LOAD`.
-    fn text(&self, metadata: Option<&Metadata>, name: Sha1) -> Option<Text> {
+    /// Parses a SHA-1, and finds its text in the cache or else among those of `SCRIPT LOAD`.
+    fn text(&self, metadata: Option<&Metadata>, digits: &[u8]) -> Option<(Sha1, Text)> {
+        let name = parse_sha1(digits)?;
         if let Some(buffer) = self.cache.get(&name) {
-            return Some(Text { buffer: Arc::clone(buffer), start: 0 });
+            return Some((name, Text { buffer: Arc::clone(buffer), start: 0 }));
         }
-        let mut digits = [0; 2 * size_of::<Sha1>()];
-        hex::encode_to_slice(name, &mut digits).ok()?;
+        let mut digits: [u8; 2 * size_of::<Sha1>()] = digits.try_into().ok()?;
+        digits.make_ascii_lowercase();
         let (buffer, start) = shared_script(metadata?, &digits)?;
-        Some(Text { buffer: Arc::clone(buffer), start })
+        Some((name, Text { buffer: Arc::clone(buffer), start }))
     }
 }
 
@@ -244,7 +243,7 @@ impl Script {
         let mut rest = command.iter();
         // The command's name and the script precede the number of keys.
         let count = rest.nth(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
-        words.extend(rest);
+        rest.for_each(|word| words.push(word));
         let (keys, args) = words.split_at(count.unwrap_or(0).min(words.len()));
         CallView {
             sha1: self.sha1,
@@ -342,7 +341,7 @@ mod tests {
             let name = sha1(text.as_bytes());
             let spec = resolve(call.as_args()).expect("a valid command");
             assert_eq!(catalog.cache(spec, call.as_args()), Some(name));
-            assert!(catalog.text(None, name).is_some(), "{text}");
+            assert!(catalog.text(None, hex::encode(name).as_bytes()).is_some(), "{text}");
         };
         let mut catalog = Catalog { flushes: 1, ..Catalog::default() };
         for text in ["return 1", "return 2", "return 2", "return 1"] {

@@ -137,6 +137,9 @@ impl<'a> NodeView<'a> {
 
     /// All subscriptions that the node knows, unless they are too many for a script's call.
     fn subscriptions(&self, habits: Habits) -> Option<Vec<Subscription<'a>>> {
+        if !self.pubsub.has_subscriptions() {
+            return Some(Vec::new());
+        }
         // A script that is not expected to publish carries the list only if that is empty.
         let bytes_max = if habits.publishes { SUBSCRIPTIONS_BYTES_MAX } else { 0 };
         let mut bytes = 0;

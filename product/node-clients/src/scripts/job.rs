@@ -7,7 +7,8 @@
 //! replies of each run, and decides whether and where its commands run again. `mod.rs` sends the
 //! requests, and carries out that decision.
 //!
-//! A job is *pipelined* if its client goes on with later commands, and otherwise *awaited*.
+//! A job is *pipelined* if it has taken over from a [pipelined call](super::pipelined), and
+//! otherwise *awaited*.
 //!
 //! # Invariants
 //! - A job runs again only after a run without any effect.
@@ -19,10 +20,10 @@ use std::collections::VecDeque;
 use std::mem;
 
 use flotilla_access::User;
+use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::Keys;
-use flotilla_kv::scripts::{CallWords, Message, Named, ScriptNeeds, ScriptNotes, ScriptReply};
-use flotilla_kv::{Args, ArgsBuf};
+use flotilla_kv::scripts::{Message, ScriptNeeds, ScriptNotes, ScriptReply};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_base::limits::RESTARTS_MAX;
 use flotilla_node_coordinator::gather::Gather;
@@ -31,14 +32,12 @@ use flotilla_node_coordinator::{
 };
 use flotilla_node_requests::errors::MIXED_KEYSPACE_COMMANDS;
 use flotilla_node_requests::{ReplyKind, Request, RequestList, commands};
-use flotilla_node_sharding::Sampled;
-use flotilla_raft::Time;
 use flotilla_shard::{ShardId, SlotMap};
 use smallvec::SmallVec;
 
-use super::catalog::Script;
-use super::environment::{CallEnvironment, NodeView};
-use super::history::{Habits, History, Sending};
+use super::encoder::{Encoder, Manner, Sent};
+use super::environment::NodeView;
+use super::history::{Habits, History};
 use super::plan::{ScriptCommands, common_shard};
 
 /// The error for a pipelined script that needs a restart. No client library resends the pipeline on
@@ -72,11 +71,9 @@ pub(crate) struct Job {
 /// One run of a job in its shard.
 #[derive(Debug, Default)]
 struct Run {
-    /// The SHA-1 of each script and of the user's permissions, and how each was sent.
-    texts: SmallVec<([u8; 20], Sending), 2>,
+    sent: Sent,
     /// The reply of a job that gathers none.
     reply: Vec<u8>,
-    sent_at: Time,
     /// Whether the shard has rolled back a batch, since one of its calls has reached a limit.
     is_at_limit: bool,
     /// The input that a script lacked.
@@ -122,7 +119,7 @@ pub(crate) struct Finished {
 
 impl Job {
     /// Creates a job whose client goes on with its next commands.
-    pub(crate) fn pipelined(conn: ConnId, commands: ScriptCommands, place: u64) -> Box<Self> {
+    pub(super) fn pipelined(conn: ConnId, commands: ScriptCommands, place: u64) -> Box<Self> {
         Box::new(Self {
             conn,
             client: None,
@@ -149,7 +146,13 @@ impl Job {
         job
     }
 
-    /// Begins a run, and returns the requests for the shard.
+    /// Takes over the run of a pipelined call, which was sent by the map with this epoch.
+    pub(super) fn set_run(&mut self, map_epoch: u64, sent: Sent) {
+        self.map_epoch = Some(map_epoch);
+        self.run.sent = sent;
+    }
+
+    /// Begins a run of an awaited job, and returns the requests for the shard.
     pub(super) fn begin_run(
         &mut self,
         view: &NodeView<'_>,
@@ -164,8 +167,15 @@ impl Job {
             let watch = self.client.as_ref().map_or_default(|it| it.watch_in(shard));
             requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(view.facts, watch)));
         }
-        let mut run = Run { sent_at: view.facts.last_now.time, ..Run::default() };
-        let mut encoder = Encoder { job: self, view, history, user, run: &mut run };
+        let mut run = Run::default();
+        let manner = Manner::Awaited {
+            node_replies: &self.node_replies,
+            may_ask_for_receivers: self.restarts < RESTARTS_FOR_RECEIVERS,
+            is_batch: self.is_batch(),
+        };
+        let tracks_reads = self.commands.tracks_reads;
+        let sent = &mut run.sent;
+        let mut encoder = Encoder { view, history, user, shard, manner, tracks_reads, sent };
         for (request, script) in self.commands.iter() {
             requests.push(match script {
                 Some(script) => {
@@ -206,11 +216,8 @@ impl Job {
             None => [mem::take(&mut self.run.reply)].into(),
         };
         let run = &self.run;
-        let kind = replies.first().map(|reply| ReplyKind::of(reply));
-        // A run that may not have reached the shard proves nothing about the shard's cache.
-        if !matches!(kind, None | Some(ReplyKind::Refused | ReplyKind::Uncertain)) {
-            for &(name, sending) in &run.texts {
-                history.record_run(name, self.shard(), run.sent_at, sending);
+        if replies.first().is_some_and(|reply| run.sent.record_run(history, self.shard(), reply)) {
+            for name in run.sent.names() {
                 if run.used_undeclared_keys {
                     history.record_undeclared_keys(name);
                 }
@@ -224,7 +231,7 @@ impl Job {
 
     /// Records in the history why the run needs a restart.
     pub(super) fn record_restart(&self, history: &mut History) {
-        for &(name, _) in &self.run.texts {
+        for name in self.run.sent.names() {
             if self.run.needs.text {
                 history.record_missing(name, self.shard());
             } else if !self.run.needs.is_empty() {
@@ -395,72 +402,6 @@ impl Run {
                 b"_\r\n".to_vec()
             }
         }
-    }
-}
-
-/// Encodes the calls of one run.
-struct Encoder<'a> {
-    job: &'a Job,
-    view: &'a NodeView<'a>,
-    history: &'a mut History,
-    user: &'a User,
-    run: &'a mut Run,
-}
-
-impl Encoder<'_> {
-    /// Encodes a call for the job's shard, without the texts that the shard has cached.
-    fn encode(&mut self, script: &Script, command: Args<'_>) -> ArgsBuf {
-        let job = self.job;
-        let shard = job.shard();
-        let mut words = CallWords::new();
-        let mut call = script.call(command, &mut words);
-        let habits = self.history.habits(&call);
-        // With one shard, undeclared keys can't cause a restart.
-        if self.view.facts.data_shards.len() > 1 {
-            self.history.record_text(&call);
-        }
-        // A replica with a read lease goes on reading beside an unapplied call that may not write.
-        if self.view.facts.cluster_settings.has_read_leases == Some(true) && !call.is_read_only {
-            call.is_read_only =
-                script.flags.is_some_and(|flags| flags.no_writes) || self.history.only_reads(&call);
-        }
-        let mut environment =
-            CallEnvironment::new(self.view, &call, habits, script.flags, &[shard]);
-        // Only the first call of a run is sampled.
-        if self.run.texts.is_empty() {
-            environment.sample(Sampled::Scripts);
-        }
-        if job.commands.tracks_reads {
-            environment.report_commands();
-        }
-        let mut setting = environment.setting(self.user, &job.node_replies);
-        // The question for a channel's receivers costs a restart.
-        setting.may_ask_for_receivers =
-            !job.is_pipelined() && job.restarts < RESTARTS_FOR_RECEIVERS;
-        // A long script in a batch makes the shard undo the batch, and the calls run one by one.
-        if job.is_batch() {
-            setting.forbid_trial();
-        }
-        if !self.sends_text(Named { sha1: call.sha1, text: call.text }) {
-            call.text = None;
-        }
-        if let Some(permissions) = setting.permissions.as_mut().filter(|it| !self.sends_text(**it))
-        {
-            permissions.text = None;
-        }
-        self.history.record_habits(call.sha1, habits);
-        call.to_args_with(&setting).with_context_of(command)
-    }
-
-    /// Decides whether the run carries a text or only its name, and records the decision.
-    fn sends_text(&mut self, named: Named<'_>) -> bool {
-        let sending = if self.job.is_pipelined() {
-            self.history.pipelined_sending(named, self.job.shard(), self.run.sent_at)
-        } else {
-            self.history.sending(named, self.job.shard(), self.run.sent_at)
-        };
-        self.run.texts.push((named.sha1, sending));
-        sending == Sending::Text
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The [`catalog`] resolves a call into its script, and [`plan`] picks the shard. A script whose
 //! keys are all in one shard runs on every replica of that shard, as one command of the log (P16);
-//! a [`job`] follows such a run. A script without declared keys first tries the shard that ran it
+//! a [`job`] or a [`pipelined`] call follows such a run. A script without declared keys first tries the shard that ran it
 //! last. The [`coordinator`](flotilla_node_coordinator) runs a cross-shard script, on values that
 //! the other shards lend. If the shard finds that a script lacks something, the script has no
 //! effect and this node restarts it:
@@ -30,11 +30,13 @@
 //! most once.
 
 mod catalog;
+mod encoder;
 mod environment;
 mod history;
 mod job;
 mod key_names;
 pub mod kills;
+mod pipelined;
 mod plan;
 mod read_only;
 
@@ -57,7 +59,8 @@ use history::History;
 use job::Restart;
 pub(crate) use job::{Finished, Job};
 pub(crate) use kills::Kills;
-pub(crate) use plan::{Pipelining, ScriptCommands, TransactionScripts};
+use pipelined::PipelinedCall;
+pub(crate) use plan::{Pipelining, PlannedCall, ScriptCommands, TransactionScripts};
 
 /// A node's scripts, and the calls that are under way in the shards.
 #[derive(Debug, Default)]
@@ -66,6 +69,8 @@ pub(crate) struct Scripts {
     history: History,
     /// The jobs that wait for their shard's replies, by the number of their run.
     running: IdHashMap<u64, Box<Job>>,
+    /// The same for the pipelined calls.
+    pipelined: IdHashMap<u64, Box<PipelinedCall>>,
     /// The number of the newest run.
     last_run: u64,
     /// The jobs that wait for the next pass, with the commands that this node must answer first.
@@ -270,7 +275,8 @@ impl Scripts {
 
     /// The reply slot of a run's first call.
     pub(crate) fn place_of(&self, run: u64) -> Option<u64> {
-        Some(self.running.get(&run)?.reply_slot())
+        let of_job = || Some(self.running.get(&run)?.reply_slot());
+        self.pipelined.get(&run).map(|call| call.place).or_else(of_job)
     }
 
     /// The first bytes of the script with this SHA-1, which is given in hexadecimal.

@@ -49,6 +49,16 @@ pub(crate) struct ScriptCommands {
     pub(super) tracks_reads: bool,
 }
 
+/// A client's call outside a transaction.
+#[derive(Debug)]
+pub(crate) struct PlannedCall {
+    /// `None` if this node runs the call.
+    shard: Option<ShardId>,
+    pub(crate) pipelining: Pipelining,
+    pub(super) script: Script,
+    pub(super) tracks_reads: bool,
+}
+
 /// The rule that orders a call among its client's other commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pipelining {
@@ -70,13 +80,13 @@ pub(crate) struct TransactionScripts {
 }
 
 impl Scripts {
-    /// Plans a client's call outside a transaction. Also says how the call may be pipelined.
+    /// Plans a client's call outside a transaction.
     pub(crate) fn plan(
         &mut self,
         view: &NodeView<'_>,
         client: &Client,
         spec: &Spec,
-    ) -> Result<(ScriptCommands, Pipelining), ScriptError> {
+    ) -> Result<PlannedCall, ScriptError> {
         self.refresh(view.shards);
         let args = client.args();
         let sent = self.catalog.cache(spec, args);
@@ -90,9 +100,8 @@ impl Scripts {
             Some(_) if self.may_batch(view, &call) => Pipelining::Batched,
             _ => Pipelining::Alone,
         };
-        let requests = RequestList::from([request_to(shard, args.into())]);
-        let tracks_reads = client.tracks_reads();
-        Ok((ScriptCommands { requests, scripts: [(0, script)].into(), tracks_reads }, pipelining))
+        drop(words);
+        Ok(PlannedCall { shard, pipelining, script, tracks_reads: client.tracks_reads() })
     }
 
     /// Caches the scripts of a transaction, since a later command may call one by its SHA-1.
@@ -208,10 +217,33 @@ impl TransactionScripts {
     }
 }
 
+impl PlannedCall {
+    /// The call's shard; a placeholder if the call [spans shards](Self::spans_shards).
+    pub(crate) fn shard(&self) -> ShardId {
+        self.shard.unwrap_or(META)
+    }
+
+    /// Whether the call declares keys of several shards.
+    pub(crate) fn spans_shards(&self) -> bool {
+        self.shard.is_none()
+    }
+
+    /// Joins the call with the client's command.
+    pub(crate) fn into_commands(self, command: ArgsBuf) -> ScriptCommands {
+        ScriptCommands::of_call(self.shard, command, self.script, self.tracks_reads)
+    }
+}
+
 impl ScriptCommands {
-    /// The commands as the client sent them.
-    pub(crate) fn requests(&self) -> &[Request] {
-        &self.requests
+    /// A lone call.
+    pub(super) fn of_call(
+        shard: Option<ShardId>,
+        command: ArgsBuf,
+        script: Script,
+        tracks_reads: bool,
+    ) -> Self {
+        let requests = RequestList::from([request_to(shard, command)]);
+        Self { requests, scripts: [(0, script)].into(), tracks_reads }
     }
 
     /// The first of the commands.

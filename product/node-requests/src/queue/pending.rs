@@ -119,15 +119,15 @@ impl Read {
 #[derive(Debug)]
 pub struct Submission {
     /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
-    pub(crate) slot: u16,
+    pub slot: u16,
     /// Whether the next request belongs to the same command; both are then executed atomically.
-    pub(crate) joined: bool,
+    pub joined: bool,
     /// The command.
-    pub(crate) args: ArgsBuf,
+    pub args: ArgsBuf,
     /// The destination of the reply.
-    pub(crate) reply_to: ReplyTo,
+    pub reply_to: ReplyTo,
     /// When the request times out.
-    pub(crate) deadline: Time,
+    pub deadline: Time,
 }
 
 impl Submission {
