@@ -86,7 +86,8 @@ impl Defragmentation {
         // More waste than this endangers the limit, and is purged at once.
         let allowed = free / 2 + room / 8;
         let tolerated = allowed.min((memory.used_bytes / 10).max(TOLERATED_BYTES_MIN));
-        let wasted = waste();
+        let mut resident = resident_memory();
+        let wasted = waste_of(resident);
         // Waste that has gone by itself no longer counts as the remainder of a purge.
         self.unpurged = self.unpurged.min(wasted);
         // Only waste beyond that which the last purge has left is worth another purge.
@@ -97,10 +98,11 @@ impl Defragmentation {
         };
         if self.wasteful_since.take_if(is_due).is_some() {
             purge();
-            self.unpurged = waste();
+            resident = resident_memory();
+            self.unpurged = waste_of(resident);
         }
         self.remaining = self.remaining.min(self.unpurged);
-        self.is_urgent = resident_memory() > memory.max_bytes.saturating_add(room / 2);
+        self.is_urgent = resident > memory.max_bytes.saturating_add(room / 2);
         set_returns_blocks(self.is_urgent);
         // Likewise, another round needs growth beyond the waste that the last round has left.
         let growth = if self.is_urgent { room / 32 } else { tolerated / 2 };
@@ -134,7 +136,8 @@ impl Defragmentation {
             if !(0..STEPS_PER_CLOCK_READING).all(|_| round.step(node)) {
                 // The round is over, and the pages that it has emptied can go.
                 purge();
-                *self = Self { round: None, remaining: waste(), unpurged: waste(), ..*self };
+                let wasted = waste_of(resident_memory());
+                *self = Self { round: None, remaining: wasted, unpurged: wasted, ..*self };
                 return;
             }
             round.sliced_at = Instant::now();
@@ -203,8 +206,8 @@ fn page_of(block: &Vec<u8>) -> Option<(usize, usize)> {
 }
 
 /// The resident bytes that hold nothing.
-fn waste() -> u64 {
-    resident_memory().saturating_sub(used_memory() + FIXED_BYTES)
+fn waste_of(resident: u64) -> u64 {
+    resident.saturating_sub(used_memory() + FIXED_BYTES)
 }
 
 #[cfg(test)]

@@ -102,11 +102,18 @@ pub(crate) struct Lane {
     tls_switch: Option<TlsSwitch>,
 }
 
+/// The end of a lane's wait.
+struct Wakeup {
+    /// The poll has found all messages that had arrived by about this time.
+    polled_at: Time,
+    awake_at: Time,
+}
+
 impl Lane {
     /// Runs until a stop is requested, then seals the log.
     pub(crate) fn run(mut self, stop_wait: Duration) -> Result<(), ServerError> {
         // Measure first, so that the first message to other nodes names this node's file system.
-        self.measure(Instant::now());
+        self.measure(Instant::now(), false);
         self.credentials.offer_if_due(&mut self.node, Instant::now());
         self.finish_turn(self.clock.now())?;
         while !self.shared.is_stopping() {
@@ -131,26 +138,25 @@ impl Lane {
     fn turn(&mut self) -> Result<(), ServerError> {
         // A timer fires only if it was due before the poll: after a long pause, the lane first
         // reads the messages that may make the timer obsolete.
-        let before = self.clock.now();
-        let awake = self.wait(before)?;
+        let Wakeup { polled_at, awake_at } = self.wait()?;
         self.shared.count_turn();
         let now = self.clock.now();
         self.collect_file_results(now)?;
         self.jobs.collect(&mut self.node, now)?;
         let node = &mut self.node;
         self.network.deliver(&mut |event| node.handle(now, event));
-        self.timer.fire_if_due(&mut self.node, &self.network, before, now);
+        self.timer.fire_if_due(&mut self.node, &self.network, polled_at, now);
         // The turn ends at a fresh reading of the clock. The process may have been paused since
         // `now`, and a lease that has ended meanwhile must not answer the requests just read.
         self.finish_turn(self.clock.now())?;
-        self.note_turn(awake);
+        self.note_turn(awake_at, now);
         Ok(())
     }
 
     /// Records the turn's duration, and warns if other nodes may have taken this node for dead.
-    fn note_turn(&mut self, began: Now) {
-        let micros = self.clock.now().time.since(began.time);
-        self.node.note_turn(began, micros);
+    fn note_turn(&mut self, awake_at: Time, now: Now) {
+        let micros = self.clock.time().since(awake_at);
+        self.node.note_turn(Now { time: awake_at, ..now }, micros);
         if self.timer.is_long(micros) {
             let millis = micros / 1_000;
             log_line(
@@ -162,37 +168,39 @@ impl Lane {
         }
     }
 
-    /// Polls the sockets, sleeping if there is no work, and then does background work. Returns the
-    /// time of waking up.
-    fn wait(&mut self, before: Now) -> Result<Now, ServerError> {
-        if let Some((name, bytes)) = self.frames.next_file(Instant::now()) {
+    /// Polls the sockets, sleeping if there is no work, and then does background work.
+    fn wait(&mut self) -> Result<Wakeup, ServerError> {
+        let asleep_from = Instant::now();
+        if let Some((name, bytes)) = self.frames.next_file(asleep_from) {
             self.files.create_segment(name, bytes)?;
         }
-        let busy = self.network.is_ready() || self.timer.is_due(before.time);
-        let asleep_from = Instant::now();
+        let before = self.clock.time();
+        let busy = self.network.is_ready() || self.timer.is_due(before);
         let timeout = if busy {
             Duration::ZERO
         } else {
-            self.deadline(asleep_from).saturating_duration_since(asleep_from)
+            self.deadline(asleep_from, before).saturating_duration_since(asleep_from)
         };
         self.poll(timeout)?;
-        let awake = self.clock.now();
+        let awake_at = self.clock.time();
+        let polled_at = if self.timer.has_just_come(before, awake_at) { awake_at } else { before };
         let now = Instant::now();
+        let slept = now - asleep_from;
         self.network.check_links(now);
-        self.keep_house(now)?;
+        self.keep_house(now, slept >= IDLE_SLEEP)?;
         self.publisher.publish_status_if_due(&mut self.node, &self.network, &self.frames, now);
         self.defragmentation.advance(&mut self.node, now);
-        if is_release_due(self.release_at, now - asleep_from, now) {
+        if is_release_due(self.release_at, slept, now) {
             self.release_at = now + RELEASE_EVERY;
             release_empty_pages();
         }
         // An idle lane writes an empty frame, which records that the last one is durable. Recovery
         // can then tell later damage from a torn write.
-        let idle = !self.network.is_ready() && !self.timer.is_due(before.time);
+        let idle = !self.network.is_ready() && !self.timer.is_due(polled_at);
         if idle && self.frames.seal_due().is_some_and(|due| due <= now) {
             self.frames.seal()?;
         }
-        Ok(awake)
+        Ok(Wakeup { polled_at, awake_at })
     }
 
     /// Sleeps until a socket is ready, a thread has woken the lane, or `timeout` has passed.
@@ -201,11 +209,11 @@ impl Lane {
     }
 
     /// Returns the next time at which work is due even if no socket is ready.
-    fn deadline(&self, now: Instant) -> Instant {
+    fn deadline(&self, now: Instant, time: Time) -> Instant {
         let mut until = now + SLEEP_MAX;
         let due = self.timer.due();
         if due != Time::NEVER {
-            let wait = Duration::from_micros(due.since(self.clock.time()));
+            let wait = Duration::from_micros(due.since(time));
             until = until.min(now + wait.min(SLEEP_MAX));
         }
         until

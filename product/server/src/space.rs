@@ -20,6 +20,8 @@ use rustix::fs::{StatVfs, statvfs};
 
 /// The least interval between measurements, which cost one system call.
 const MEASURE_EVERY: Duration = Duration::from_millis(50);
+/// The same in an idle event loop, whose own files and memory hardly change.
+const IDLE_MEASURE_EVERY: Duration = Duration::from_millis(200);
 
 /// The file system of a data directory.
 #[derive(Debug)]
@@ -51,8 +53,9 @@ impl Space {
     }
 
     /// Measures the space. Returns `None` if no measurement is due or the system call fails.
-    pub(crate) fn measure(&mut self, log: &Log, now: Instant) -> Option<DiskSpace> {
-        if self.measured.is_some_and(|last| now.duration_since(last) < MEASURE_EVERY) {
+    pub(crate) fn measure(&mut self, log: &Log, now: Instant, is_idle: bool) -> Option<DiskSpace> {
+        let interval = if is_idle { IDLE_MEASURE_EVERY } else { MEASURE_EVERY };
+        if self.measured.is_some_and(|last| now.duration_since(last) < interval) {
             return None;
         }
         self.measured = Some(now);

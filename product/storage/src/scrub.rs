@@ -4,6 +4,7 @@
 //! some chunks of a snapshot. `log/scrub.rs` picks the part, protects it meanwhile, and acts on the
 //! result. A scrub never fails and never writes: an IO error counts as damage.
 
+use crate::BLOCK;
 use crate::disk::Disk;
 use crate::format::{FRAME_HEADER, FrameHeader, checksum_in_steps, whole_blocks};
 use crate::frame::{SegmentId, frame_length, read_frame, read_header, read_tables};
@@ -51,6 +52,7 @@ impl Scrub {
         match &mut self.target {
             Target::Segment { file, id, next, end, bad } => {
                 let stop = (*next + self.bytes_max).min(*end);
+                *next = pass_whole_frames(disk, file, *id, *next, stop);
                 while *next < stop {
                     *next = verify_frame(disk, file, *id, *next, *end, bad);
                 }
@@ -66,6 +68,27 @@ impl Scrub {
             }
         }
     }
+}
+
+/// Reads the bytes from `offset` to `stop` at once. Returns the offset of the first frame that is
+/// damaged or ends behind them, and so needs a look of its own.
+fn pass_whole_frames(
+    disk: &mut dyn Disk,
+    file: &str,
+    id: SegmentId,
+    mut offset: u64,
+    stop: u64,
+) -> u64 {
+    let length = stop.saturating_sub(offset).min(STEP_BYTES) as usize / BLOCK * BLOCK;
+    let Ok(bytes) = disk.read(file, offset, length) else { return offset };
+    let mut rest = &bytes[..];
+    while let Some(length) = read_header(rest, offset, id).and_then(|it| frame_length(&it))
+        && let Some(frame) = usize::try_from(length).ok().and_then(|it| rest.split_off(..it))
+        && read_frame(frame, offset, id).is_ok()
+    {
+        offset += length;
+    }
+    offset
 }
 
 /// Verifies the frame at `offset`, adds it to `bad` if it is damaged, and returns the offset of the

@@ -20,7 +20,7 @@ const CHORES_EVERY: Duration = Duration::from_millis(10);
 impl Lane {
     /// Does all housekeeping, unless the last run was recent.
     #[inline]
-    pub(super) fn keep_house(&mut self, now: Instant) -> Result<(), ServerError> {
+    pub(super) fn keep_house(&mut self, now: Instant, is_idle: bool) -> Result<(), ServerError> {
         if now.duration_since(self.housekept_at) < CHORES_EVERY {
             return Ok(());
         }
@@ -30,7 +30,7 @@ impl Lane {
         self.credentials.offer_if_due(&mut self.node, now);
         self.report_damage();
         self.feed_meters()?;
-        self.measure(now);
+        self.measure(now, is_idle);
         let chores = self.files.due_chores(self.frames.log(), now);
         self.node.note_log_on_disk(self.frames.log().live_bytes());
         self.files.begin_chores(chores, self.frames.lacks_file(), now)?;
@@ -49,9 +49,9 @@ impl Lane {
     }
 
     /// Reports disk space and memory usage to the node, and sets the log's disk budget.
-    pub(super) fn measure(&mut self, now: Instant) {
+    pub(super) fn measure(&mut self, now: Instant, is_idle: bool) {
         let log = self.frames.log();
-        let Some(disk) = self.files.space().measure(log, now) else { return };
+        let Some(disk) = self.files.space().measure(log, now, is_idle) else { return };
         let free = disk.free_bytes;
         let now = self.clock.now();
         self.node.handle(now, Event::Disk(disk));

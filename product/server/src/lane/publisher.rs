@@ -51,6 +51,9 @@ impl Publisher {
     /// Publishes the users for the HTTP port, if they, their lease or protected mode have changed.
     #[inline]
     pub(super) fn publish_users(&mut self, node: &Node) {
+        if !self.publishes {
+            return;
+        }
         let users = node.users();
         let (freshness, until) = node.users_freshness();
         let is_protected = node.is_protected();
@@ -60,7 +63,7 @@ impl Publisher {
                 && *known_until == until
                 && known.is_protected == is_protected
         });
-        if self.publishes && !is_same {
+        if !is_same {
             let current_until = self.clock.instant(until);
             let published = PublishedUsers { users, freshness, current_until, is_protected };
             self.published_users = Some((published.clone(), until));
@@ -79,7 +82,7 @@ impl Publisher {
         now: Instant,
     ) {
         let due = self.published.is_none_or(|last| now.duration_since(last) >= PUBLISH_EVERY)
-            || (self.is_published_unready & node.is_ready(self.clock.now()));
+            || (self.is_published_unready && node.is_ready(self.clock.now()));
         if !due {
             return;
         }

@@ -12,6 +12,8 @@ use crate::usage;
 
 /// For a timer that is this late, the node needs to know how much of the delay was its own work.
 const LATE_TIMER_MICROS: u64 = 1_000;
+/// A poll rounds its timeout up to whole milliseconds.
+const POLL_OVERRUN_MICROS_MAX: u64 = 2_000;
 /// The most turns for which a very late timer waits until the peer sockets are drained. Without a
 /// limit, peers that keep sending would put the timers off for ever.
 const LATE_TURNS_MAX: u32 = 16;
@@ -43,18 +45,18 @@ impl Timer {
         &mut self,
         node: &mut Node,
         network: &Network,
-        before: Now,
+        before: Time,
         now: Now,
     ) {
-        if self.due > before.time {
+        if self.due > before {
             return;
         }
         // The messages of this turn may have postponed the deadline.
         let deadline = node.deadline();
-        if deadline > before.time {
+        if deadline > before {
             return;
         }
-        let late = before.time.since(deadline) > self.late_micros;
+        let late = before.since(deadline) > self.late_micros;
         if late && network.peers_ready() && self.late_turns < LATE_TURNS_MAX {
             self.late_turns += 1;
             return;
@@ -72,6 +74,14 @@ impl Timer {
 
     pub(super) fn is_due(&self, now: Time) -> bool {
         self.due <= now
+    }
+
+    /// Whether the deadline has come during a poll, which has then ended in time. The process was not
+    /// paused in that case, and the timer needs no second poll.
+    pub(super) fn has_just_come(&self, asleep_at: Time, awake_at: Time) -> bool {
+        asleep_at < self.due
+            && self.due <= awake_at
+            && awake_at.since(self.due) <= POLL_OVERRUN_MICROS_MAX
     }
 
     /// Whether a turn of this length may have made other nodes take this node for dead.
