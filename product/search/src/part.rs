@@ -144,9 +144,15 @@ impl Writer {
 #[derive(Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
+/// An error that is built for each item would have to be dropped for each, too.
+#[cold]
+fn malformed() -> Error {
+    Error::MalformedPart
+}
+
 impl<'a> Reader<'a> {
     pub(crate) fn count(&mut self) -> Result<u64> {
-        let (bytes, rest) = self.0.split_first_chunk().ok_or(Error::MalformedPart)?;
+        let (bytes, rest) = self.0.split_first_chunk().ok_or_else(malformed)?;
         self.0 = rest;
         Ok(u64::from_le_bytes(*bytes))
     }
@@ -154,7 +160,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn size(&mut self) -> Result<usize> {
         let mut size = 0;
         for shift in (0..usize::BITS).step_by(7) {
-            let byte = *self.0.split_off_first().ok_or(Error::MalformedPart)?;
+            let byte = *self.0.split_off_first().ok_or_else(malformed)?;
             size |= usize::from(byte & !CONTINUES) << shift;
             if byte & CONTINUES == 0 {
                 return Ok(size);
@@ -169,7 +175,7 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn text(&mut self) -> Result<&'a [u8]> {
         let length = self.count()? as usize;
-        self.0.split_off(..length).ok_or(Error::MalformedPart)
+        self.0.split_off(..length).ok_or_else(malformed)
     }
 
     pub(crate) fn row(&mut self) -> Result<Row> {

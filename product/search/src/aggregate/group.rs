@@ -58,15 +58,14 @@ impl Grouping {
 pub(crate) struct Groups<'a> {
     grouping: &'a Grouping,
     hasher: FixedState,
-    /// The index of each group in `all`.
-    table: HashTable<usize>,
+    /// The hash of each group's values, and the group's index in `all`. So the table grows without
+    /// reading the groups.
+    table: HashTable<(u64, usize)>,
     all: Vec<Group>,
 }
 
 #[derive(Debug)]
 struct Group {
-    /// The hash of `values`, so that the table grows without reading those.
-    hash: u64,
     /// A single key lies inline, which spares each lookup and each comparison a cache miss.
     values: SmallVec<Value, 1>,
     accumulators: Vec<Accumulator>,
@@ -153,9 +152,17 @@ impl<'a> Groups<'a> {
     /// Adds the partial groups that [`Self::write`] wrote.
     pub(super) fn merge(&mut self, reader: &mut Reader<'_>, budget: &mut Budget<'_>) -> Result<()> {
         let grouping = self.grouping;
-        for _ in 0..reader.size()? {
-            let values = grouping.keys.iter().map(|_| reader.value());
-            let values = values.collect::<Result<Vec<_>>>()?;
+        let count = reader.size()?;
+        // The count comes from another node, but each group takes a byte of the part.
+        let lacking = count.min(reader.0.len()).min(ROWS_MAX).saturating_sub(self.all.len());
+        self.all.reserve(lacking);
+        self.table.reserve(lacking, |(hash, _)| *hash);
+        let mut values = Vec::with_capacity(grouping.keys.len());
+        for _ in 0..count {
+            values.clear();
+            for _ in &grouping.keys {
+                values.push(reader.value()?);
+            }
             budget.work.spend(1 + values.len() + grouping.reducers.len(), LOOKUP)?;
             let position = self.position_of(values.iter(), budget)?;
             let group = &mut self.all[position];
@@ -181,12 +188,18 @@ impl<'a> Groups<'a> {
         Ok(())
     }
 
-    /// Returns a row for each group, in the order of the groups' values.
-    pub(super) fn finish(mut self, budget: &mut Budget<'_>) -> Result<Output> {
+    /// Returns a row for each of the first `rows_max` groups, in the order of the groups' values.
+    pub(super) fn finish(mut self, rows_max: usize, budget: &mut Budget<'_>) -> Result<Output> {
+        let total = self.all.len();
         let values = self.all.iter().flat_map(|group| &group.values);
         let bytes = values.map(Value::heap_bytes).sum();
         spend_on_sort(self.all.len(), self.grouping.keys.len(), bytes, budget)?;
-        self.all.sort_unstable_by(|a, b| a.values.cmp(&b.values));
+        let by_values = |a: &Group, b: &Group| a.values.cmp(&b.values);
+        if rows_max < total {
+            self.all.select_nth_unstable_by(rows_max, by_values);
+            self.all.truncate(rows_max);
+        }
+        self.all.sort_unstable_by(by_values);
 
         let mut rows = Vec::with_capacity(self.all.len());
         for group in self.all {
@@ -196,7 +209,7 @@ impl<'a> Groups<'a> {
             let slots = group.values.into_iter().chain(results).collect();
             rows.push(Row { key: None, source: None, slots });
         }
-        Ok(Output { total: rows.len(), rows })
+        Ok(Output { total, rows })
     }
 
     /// Finds or creates the group with these values, and returns its index in `all`.
@@ -213,11 +226,11 @@ impl<'a> Groups<'a> {
         // Each comparison counts as work, so values that collide on purpose only reach the limit
         // sooner.
         let mut probes = 1;
-        let found = self.table.find(hash, |&index| {
+        let found = self.table.find(hash, |&(known, index)| {
             probes += 1;
-            self.all[index].values.iter().eq(values.iter().copied())
+            known == hash && self.all[index].values.iter().eq(values.iter().copied())
         });
-        let found = found.copied();
+        let found = found.map(|(_, index)| *index);
         let miss_work = if self.all.len() > CACHED_GROUPS_MAX { LOOKUP } else { 0 };
         budget.work.spend(probes, miss_work + values.len() as u64 * KEY_WORK + bytes as u64 / 4)?;
 
@@ -249,13 +262,12 @@ impl<'a> Groups<'a> {
         let reducers = &self.grouping.reducers;
         let value_bytes = values.len() * size_of::<Value>() + heap_bytes;
         let accumulator_bytes = reducers.len() * size_of::<Accumulator>();
-        budget.allocate(size_of::<Group>() + value_bytes + accumulator_bytes)?;
+        budget.allocate(size_of::<(u64, Group)>() + value_bytes + accumulator_bytes)?;
         self.all.push(Group {
-            hash,
             values: values.iter().map(|value| value.without_negative_zero()).collect(),
             accumulators: reducers.iter().map(Accumulator::new).collect(),
         });
-        self.table.insert_unique(hash, index, |&index| self.all[index].hash);
+        self.table.insert_unique(hash, (hash, index), |(hash, _)| *hash);
         Ok(index)
     }
 }

@@ -46,7 +46,12 @@ impl Pipeline {
             }
             // The rows of groups are no documents, and have no keys.
             let is_in_key_order = false;
-            return run_steps(tail, groups.finish(budget)?, is_in_key_order, budget);
+            let rows_max = match tail {
+                [Step::Arrange(page), ..] if page.keys.is_empty() => page.end(),
+                _ => None,
+            };
+            let output = groups.finish(rows_max.unwrap_or(usize::MAX), budget)?;
+            return run_steps(tail, output, is_in_key_order, budget);
         }
         let output = merge_rows(parts, budget)?;
         // With a `LIMIT`, or a cursor that goes by key, each shard sends its rows up to the page's
@@ -163,7 +168,7 @@ fn grouped(
         };
         groups.add(position, &row.slots, budget)?;
     }
-    groups.finish(budget)
+    groups.finish(usize::MAX, budget)
 }
 
 #[cfg(test)]
