@@ -1,6 +1,8 @@
 //! A parser of uncompressed callgrind profiles.
 //!
 //! ```text
+//! events: Ir I1mr ...           the names of the costs of a line; the first is instructions
+//! summary: 512 7 ...            these costs for the whole run
 //! fn=NAME                       the function that the next costs belong to
 //! 0 12                          its exclusive cost, by line
 //! cfn=NAME                      a callee
@@ -19,6 +21,8 @@ pub(super) struct Profile {
     own: BTreeMap<String, u64>,
     /// The inclusive costs, with all callees.
     whole: BTreeMap<String, u64>,
+    /// The count of each event in the whole run.
+    totals: BTreeMap<String, u64>,
 }
 
 impl Profile {
@@ -26,8 +30,16 @@ impl Profile {
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut profile = Self::default();
         let (mut function, mut of_calls) = (String::new(), false);
+        let mut events = "";
         for line in text.lines() {
-            if let Some(name) = line.strip_prefix("fn=") {
+            if let Some(names) = line.strip_prefix("events:") {
+                events = names;
+            } else if let Some(counts) = line.strip_prefix("summary:") {
+                for (event, count) in events.split_whitespace().zip(counts.split_whitespace()) {
+                    let count = count.parse().with_context(|| format!("in '{line}'"))?;
+                    profile.totals.insert(event.to_owned(), count);
+                }
+            } else if let Some(name) = line.strip_prefix("fn=") {
                 plain(name).clone_into(&mut function);
             } else if line.starts_with("calls=") {
                 of_calls = true;
@@ -48,6 +60,11 @@ impl Profile {
     pub(super) fn whole(&self, name: &str) -> u64 {
         let named = self.whole.iter().filter(|(function, _)| function.ends_with(name));
         named.map(|(_, cost)| cost).sum()
+    }
+
+    /// The sum of these events in the whole run.
+    pub(super) fn total(&self, events: &[&str]) -> u64 {
+        events.iter().filter_map(|event| self.totals.get(*event)).sum()
     }
 
     /// The functions with the highest exclusive costs, in descending order.
@@ -76,7 +93,7 @@ fn is_hash(word: &str) -> bool {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "version: 1\nevents: Ir\nsummary: 512\n\n\
+    const TEXT: &str = "version: 1\nevents: Ir DLmr DLmw\nsummary: 512 7 2\n\n\
         fl=a.rs\nfn=it::leader::h0123456789abcdef\n0 10\nfi=b.rs\n0 2\n\
         cfi=c.rs\ncfn=it::work\ncalls=3 0\n0 400\n0 0\n\n\
         fn=it::work\n0 300\ncfn=memcpy\ncalls=9 0\n0 200\n\nfn=memcpy\n0 200\n\ntotals: 512\n";
@@ -89,6 +106,7 @@ mod tests {
         assert_eq!(profile.whole("::follower"), 0);
         assert_eq!(profile.first(2), [("it::work", 300), ("memcpy", 200)]);
         assert_eq!(profile.own["it::leader"], 12);
+        assert_eq!(profile.total(&["DLmr", "DLmw"]), 9);
     }
 
     #[test]

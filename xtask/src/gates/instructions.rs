@@ -1,8 +1,12 @@
-//! `cargo xtask instructions`: the instructions of a SET on a leader and two followers.
+//! `cargo xtask instructions`: the instructions and cache misses of a SET on a leader and two
+//! followers.
 //!
 //! Callgrind counts only during the turns of the three nodes, and distinguishes leader and
 //! followers by their entry functions. The counts do not depend on the machine. They vary by a few
 //! in ten thousand between runs, and change with the compiler.
+//!
+//! Instructions alone hide the cost of a long path through cold code and data. So callgrind also
+//! simulates caches of fixed sizes.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -37,6 +41,11 @@ const FOLLOWER: &str = "measured_on_follower";
 /// overstates its cost 32 times.
 const COPIES_BY_LOOPS: &str = "glibc.cpu.x86_rep_movsb_threshold=0x40000000:\
      glibc.cpu.x86_rep_stosb_threshold=0x40000000";
+/// The simulated caches, each as its bytes, ways and line: the first level, and a core's second.
+const CACHES: [&str; 3] = ["--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"];
+/// The bounded misses, each with its events.
+const MISSES: [(&str, &[&str]); 2] =
+    [("code-misses", &["I1mr"]), ("data-misses", &["DLmr", "DLmw"])];
 /// The number of functions listed for the first placement.
 const FUNCTIONS: usize = 20;
 /// The maximum length of a printed name.
@@ -60,6 +69,11 @@ impl Counted {
     fn followers(&self) -> f64 {
         self.per_command(self.profile.whole(FOLLOWER))
     }
+
+    /// The misses of all nodes, in the order of [`MISSES`].
+    fn misses(&self) -> [f64; 2] {
+        MISSES.map(|(_, events)| self.per_command(self.profile.total(events)))
+    }
 }
 
 /// Runs the verb. With `write`, records the result as the new bound.
@@ -77,14 +91,19 @@ pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     }
     print_nodes(&counted);
     print_functions(&counted[0]);
-    let measures: Vec<Measure> = PLACINGS
-        .into_iter()
-        .zip(&counted)
-        .map(|((placing, _), counted)| Measure {
-            name: format!("instructions/{placing}"),
-            value: counted.leader() + counted.followers(),
-        })
-        .collect();
+    let mut measures = Vec::new();
+    for ((placing, _), counted) in PLACINGS.into_iter().zip(&counted) {
+        let mut add =
+            |kind, value| measures.push(Measure { name: format!("{kind}/{placing}"), value });
+        add("instructions", counted.leader() + counted.followers());
+        // These cases bound the growth with the data, which instructions show.
+        if !placing.starts_with("crowded-") {
+            MISSES
+                .into_iter()
+                .zip(counted.misses())
+                .for_each(|((kind, _), count)| add(kind, count));
+        }
+    }
     settle(&measures, write)
 }
 
@@ -110,6 +129,7 @@ fn start(program: &Path, placing: &str, directory: &Path) -> anyhow::Result<Chil
     let out = directory.join(placing);
     let mut valgrind = Command::new("valgrind");
     valgrind.args(["--quiet", "--tool=callgrind"]);
+    valgrind.arg("--cache-sim=yes").args(CACHES);
     valgrind.args(["--compress-strings=no", "--compress-pos=no"]);
     valgrind.env("GLIBC_TUNABLES", COPIES_BY_LOOPS);
     for function in [LEADER, FOLLOWER] {
@@ -138,12 +158,15 @@ fn finish(child: Child, placing: &str, directory: &Path) -> anyhow::Result<Count
 }
 
 fn print_nodes(counted: &[Counted]) {
-    println!("| instructions per SET of 64 bytes, turns of 32 | leader | a follower | all |");
-    println!("|---|--:|--:|--:|");
+    println!(
+        "| instructions per SET of 64 bytes, turns of 32 | leader | a follower | all | code misses | data misses |"
+    );
+    println!("|---|--:|--:|--:|--:|--:|");
     for ((_, words), counted) in PLACINGS.into_iter().zip(counted) {
         let (leader, followers) = (counted.leader(), counted.followers());
+        let [code_misses, data_misses] = counted.misses().map(number);
         println!(
-            "| {words} | {} | {} | {} |",
+            "| {words} | {} | {} | {} | {code_misses} | {data_misses} |",
             number(leader),
             number(followers / 2.0),
             number(leader + followers)
