@@ -5,6 +5,7 @@
 //! processor, with Debian's cross libraries and QEMU.
 
 mod optimized;
+mod training;
 
 use std::fs;
 use std::io::Read as _;

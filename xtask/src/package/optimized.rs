@@ -1,14 +1,15 @@
 //! Builds the packages' binary with profile-guided optimization: a first build counts its branches
-//! under `flotilla bench`, and a second is optimized by these counts.
+//! under `flotilla bench` and the loads of `training.rs`, and a second is optimized by these counts.
 
 use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 
-use super::output;
+use super::{output, training};
 use crate::{cargo, program, root, succeed, target};
 
+const NODES: usize = 3;
 /// The arguments of each training run of `flotilla bench`.
 const TRAINING: [&str; 3] =
     ["--connections 1", "--connections 50", "--connections 50 --pipeline 16"];
@@ -23,12 +24,13 @@ pub(super) fn build() -> anyhow::Result<PathBuf> {
     let program = compile(&format!("-Cprofile-generate={}", work.join("counts").display()))?;
     program::use_or_build(Some(&program))?;
     for shards in [1, 3] {
-        let mut nodes = program::cluster(3, shards, work).start();
+        let mut nodes = program::cluster(NODES, shards, work).start();
         for load in TRAINING {
             let mut bench = nodes.verb(&["bench", "--json", "--seconds", "1", "--warmup", "0"]);
             bench.args(["--workload", "set,get,mixed,mget,eval"]).args(load.split(' '));
             program::json_of(bench)?;
         }
+        training::train(&nodes, NODES)?;
         // A process writes its counts only when it exits by itself.
         nodes.parent().interrupt();
     }
