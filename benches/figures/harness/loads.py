@@ -11,10 +11,12 @@ import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
-from redis import Connection
+from redis import Connection, SSLConnection
 
 from harness.rounds import Figures
 from harness.servers import Servers
@@ -142,19 +144,27 @@ def send(address: str, commands: Iterable[Command], depth: int) -> None:
 
 
 def cost(
-    servers: Servers, commands: Iterable[Command], depth: int, connections: int = 1
+    servers: Servers,
+    commands: Iterable[Command],
+    depth: int,
+    connections: int = 1,
+    protocol: int = 2,
 ) -> Figures:
     """Sends commands to the first server, and returns the CPU time of one."""
-    with connected(servers.addresses[0], connections) as links:
+    with connected(servers.addresses[0], connections, protocol, servers.certificate) as links:
         meter = CpuMeter(servers.pids)
         return meter.per_operation(exchange(links, commands, depth))
 
 
 @contextmanager
-def connected(address: str, connections: int) -> Iterator[list[Connection]]:
-    """Opens connections to a server."""
+def connected(
+    address: str, connections: int, protocol: int = 2, certificate: Path | None = None
+) -> Iterator[list[Connection]]:
+    """Opens connections to a server, with TLS if the server has a certificate."""
     ip, port = address.split(":")
-    links = [Connection(ip, int(port), protocol=2, socket_timeout=None) for _ in range(connections)]
+    kind = partial(SSLConnection, ssl_ca_certs=str(certificate)) if certificate else Connection
+    options = {"host": ip, "port": int(port), "protocol": protocol, "socket_timeout": None}
+    links = [kind(**options) for _ in range(connections)]
     try:
         for link in links:
             link.connect()
