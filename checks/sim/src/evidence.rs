@@ -34,8 +34,10 @@ const LONG_RUNS_FOR_PAIRS: u64 = 348;
 const SHORT_RUNS_FOR_PAIRS: u64 = 3_480;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 127] = [
+const FLOORS: [(&str, u64); 129] = [
     ("kills_checked", 900),
+    ("tenant_errands", 13_000),
+    ("secrets_taken", 13_000),
     ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
     ("replies_checked", 800_000),

@@ -59,9 +59,15 @@ impl Permissions {
     }
 
     pub(crate) fn allows(self, step: &Step) -> bool {
+        let args = step.args.as_args();
         match self {
             Self::All => true,
             Self::NoWrites => !step.spec.has(Flag::Write),
+            // As in Redis, only the named keys count, and not those that their rules reach.
+            Self::SomeKeys if step.spec.has_keys() && step.spec.may_use_partners(args) => {
+                let mut keys = step.spec.keys(args).into_iter().flatten();
+                keys.all(|(_, key)| matches!(key, [.., b':', b'a'..=b'c']))
+            }
             Self::SomeKeys => step.keys >> (KEYS - 1) == 0,
             Self::NoChannels => !is_publish(step.spec),
         }
