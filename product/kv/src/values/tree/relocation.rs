@@ -1,8 +1,10 @@
 //! Offers the leaves of a tree, one at a time, to the server, which may move them out of sparse
 //! pages of its allocator (see `keyspace/relocation.rs`). Only addresses change.
 //!
-//! `row` is the position of an entry. Nodes that a clone shares, as a snapshot's does, stay where
-//! they are: a copy would only add memory.
+//! `row` is the position of an entry. Nodes and long texts that a clone shares, as a snapshot's
+//! does, stay where they are: a copy would only add memory.
+
+use std::sync::Arc;
 
 use super::{Node, Shared, Tree};
 use crate::values::Relocate;
@@ -38,7 +40,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
                         leaf.row
                             .long
                             .iter_mut()
-                            .filter(|it| it.len() < LONG_BYTES_MAX)
+                            .filter(|it| it.len() < LONG_BYTES_MAX && Arc::strong_count(it) == 1)
                             .for_each(|it| *it = it[..].into());
                     }
                     break;

@@ -261,3 +261,31 @@ fn the_differences_from_a_clone_are_the_edits() {
         assert_eq!(found, Vec::from_iter(expected), "round {round}");
     }
 }
+
+#[test]
+fn relocation_copies_no_text_that_a_clone_has() {
+    let text = [b'x'; 1_000];
+    let put = |tree: &mut Tree<1>, word| {
+        let key = Element::new(&text);
+        tree.edit(EntryAddress::Key(word, key), |leaf, index, exists| {
+            leaf.put(index, exists, Some(word), [key]);
+            (1, ())
+        });
+    };
+    let address = |tree: &Tree<1>| match tree.get(1, Element::new(&text)) {
+        Some([Element::Text(text)]) => text.as_ptr(),
+        _ => panic!("the tree has the text"),
+    };
+    let mut tree = Tree::default();
+    put(&mut tree, 1);
+    let clone = tree.clone();
+    // The tree now has a leaf of its own, with the clone's text.
+    put(&mut tree, 2);
+    tree.relocate(0, &mut |_| true);
+    assert_eq!(address(&tree), address(&clone));
+
+    let before = address(&clone);
+    drop(clone);
+    tree.relocate(0, &mut |_| true);
+    assert_ne!(address(&tree), before);
+}
