@@ -117,6 +117,11 @@ impl<'a> SortedSet<'a> {
         }
     }
 
+    /// The bytes of a tree's entries; 0 for a packed string, which is short.
+    pub(crate) fn tree_bytes(self) -> usize {
+        if let Scored::Tree(tree) = self.form { tree.sums().bytes as usize } else { 0 }
+    }
+
     /// Whether the set is a packed string, which is cheap to scan.
     pub(crate) fn is_small(self) -> bool {
         matches!(self.form, Scored::Packed(_))

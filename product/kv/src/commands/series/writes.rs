@@ -11,7 +11,9 @@ use flotilla_series::{Compaction, DuplicatePolicy, Error, Sample, Series};
 use super::rules::{compact, live_destinations, open_partners, record};
 use super::{SAMPLES_PER_ELEMENT, WRONG_TYPE, existing, failure, words_of};
 use crate::execute::memory::reserve_shared;
-use crate::execute::{Failure, Lookup, WriteCall, check_work, reserve, reserve_reply};
+use crate::execute::{
+    Failure, Lookup, WriteCall, check_work, reserve, reserve_reply, reserve_work,
+};
 
 const NO_SERIES: Error = "ERR TSDB: the key is not a TSDB key";
 
@@ -212,6 +214,9 @@ fn prepare_many<'a>(
     call: &WriteCall<'_>,
     samples: &[(&'a [u8], Result<Sample, Error>)],
 ) -> Result<Vec<&'a [u8]>, Failure> {
+    /// A sample is parsed, and its key is looked up twice.
+    const FURTHER_ELEMENTS_PER_SAMPLE: usize = 3;
+    reserve_work(samples.len() * FURTHER_ELEMENTS_PER_SAMPLE)?;
     // For each key, the latest time so far, and the number of its samples in this command.
     let mut seen: BTreeMap<&[u8], (Option<u64>, usize)> = BTreeMap::new();
     let mut sources = Vec::new();

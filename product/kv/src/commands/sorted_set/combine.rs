@@ -17,7 +17,10 @@ use super::{Shape, reserve_members};
 use crate::args::{Args, ArgsIter};
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, memory, reserve, work_max};
+use crate::execute::{
+    BYTES_PER_ELEMENT, Failure, Lookup, ReadCall, WriteCall, check_work, memory, reserve,
+    reserve_work, work_max,
+};
 use crate::hashing::KeyHasher;
 use crate::keyspace::Entry;
 use crate::parse::double::parse_double;
@@ -154,6 +157,14 @@ impl<'a> Source<'a> {
             Self::Absent => 0,
             Self::Scored(set) => set.len(),
             Self::Plain(set) => set.len(),
+        }
+    }
+
+    fn tree_bytes(self) -> usize {
+        match self {
+            Self::Absent => 0,
+            Self::Scored(set) => set.tree_bytes(),
+            Self::Plain(set) => set.tree_bytes(),
         }
     }
 
@@ -313,6 +324,13 @@ impl<'a> Combined<'a> {
             // Scores are added up from the smallest source on. The sort must be stable.
             sources.sort_by_key(|(source, _)| source.len());
         }
+        // Long members are hashed and compared: all of a union, or else those of the first source
+        // once for each source.
+        let bytes = match (operation, &sources[..]) {
+            (Operation::Union, _) | (_, []) => sources.iter().map(|(it, _)| it.tree_bytes()).sum(),
+            (_, [(first, _), ..]) => first.tree_bytes() * sources.len(),
+        };
+        reserve_work(bytes / BYTES_PER_ELEMENT)?;
         let hasher = call.keyspace().hasher();
         let members = match operation {
             Operation::Union => union(hasher, &sources, options.aggregate)?,
