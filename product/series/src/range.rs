@@ -179,7 +179,9 @@ fn aggregate(
     }
     let is_reverse = input.range.is_reverse;
     let is_weighted = aggregation.aggregator == Aggregator::Twa;
-    let outer = if is_weighted { input.neighbours(times, budget)? } else { Neighbours::default() };
+    // As in Redis, an open bucket outside the range is no neighbour.
+    let stored = Input { latest: None, ..input };
+    let outer = if is_weighted { stored.neighbours(times, budget)? } else { Neighbours::default() };
     let (entry, exit) =
         if is_reverse { (outer.after, outer.before) } else { (outer.before, outer.after) };
     let mut walk = Walk { aggregation, times, is_reverse, output, open: None, previous: entry };
