@@ -63,7 +63,7 @@ fn of_bloom(random: &mut Random, key: &str) -> Command {
             add_items(random, command.arg("ITEMS"), 9);
         }
         "INFO" => {
-            random.maybe(60, &mut command, &["CAPACITY", "SIZE", "FILTERS", "ITEMS", "EXPANSION"])
+            random.maybe(60, &mut command, &["CAPACITY", "SIZE", "FILTERS", "ITEMS", "EXPANSION"]);
         }
         "SCANDUMP" => _ = command.arg(random.word("0 1 9 17 30")),
         _ => {}

@@ -187,7 +187,7 @@ impl Digests<'_> {
         let count = self.random.between(1, 4);
         match name {
             "QUANTILE" => {
-                append(self.random, &mut command, count, "0 1 .5 .1 .25 .9 .99 .001 .617")
+                append(self.random, &mut command, count, "0 1 .5 .1 .25 .9 .99 .001 .617");
             }
             "BYRANK" | "BYREVRANK" => append(self.random, &mut command, count, "0 1 2 5 17 60 400"),
             "TRIMMED_MEAN" => {

@@ -20,8 +20,14 @@ pub(super) const DIGEST_RULES: &[Rule] = &[
     Rule::excusing(
         "one observation",
         "The estimates of a t-digest with one observation follow from that observation. Redis \
-         answers as if the digest were empty.",
+         answers as if the digest were empty, and leaves it unmerged for `TDIGEST.MERGE`.",
         has_one_observation,
+    ),
+    Rule::excusing(
+        "digits of an observation",
+        "`TDIGEST.MIN` and `MAX` print the fewest digits. Redis sometimes prints more for the same \
+         number.",
+        is_same_observation,
     ),
 ];
 
@@ -59,7 +65,27 @@ fn compression_by_read(exchange: &mut Exchange<'_>) {
 fn has_one_observation(exchange: &Exchange<'_>) -> bool {
     let key = exchange.command.text(1);
     let additions = exchange.earlier.iter().filter(|it| it.is("TDIGEST.ADD") && it.text(1) == key);
+    let is_observations = |name: &Value| text(name) == "Observations";
+    let shows_one = |reply: &Value| match reply {
+        Value::Map(fields) => {
+            fields.iter().any(|it| is_observations(&it.0) && it.1 == Value::Integer(1))
+        }
+        Value::Array(words) => {
+            words.windows(2).any(|it| is_observations(&it[0]) && it[1] == Value::Integer(1))
+        }
+        _ => false,
+    };
+    let follows_merge = exchange.earlier.iter().any(|it| it.is("TDIGEST.MERGE"));
+    if exchange.command.is("TDIGEST.INFO") {
+        return follows_merge && shows_one(&exchange.ours) && shows_one(&exchange.theirs);
+    }
     is_estimate(exchange.command) && additions.map(|it| it.args.len() - 2).sum::<usize>() == 1
+}
+
+fn is_same_observation(exchange: &Exchange<'_>) -> bool {
+    let [ours, theirs] = [&exchange.ours, &exchange.theirs].map(|it| number(it).map(f64::to_bits));
+    let is_extreme = exchange.command.is("TDIGEST.MIN") || exchange.command.is("TDIGEST.MAX");
+    is_extreme && ours.is_some() && ours == theirs
 }
 
 fn missed_and_promoted(exchange: &mut Exchange<'_>) {
