@@ -93,8 +93,8 @@ impl Disk {
         self.shards.entry(shard).or_default()
     }
 
-    /// The start of a cluster's only node from this disk. As in the server, the payloads of the data
-    /// shards stay on the disk until the node asks for them.
+    /// The start of a cluster's only node from this disk. As in the server, the payloads of the
+    /// data shards stay on the disk until the node asks for them.
     pub(super) fn boot(&self, shards: usize) -> Boot {
         let outline = |shard: ShardId, entry: &Entry| match entry.kind {
             EntryKind::Normal if shard != META => Entry { payload: Payload::default(), ..*entry },

@@ -131,6 +131,8 @@ impl Case {
             return Err(format!("the build fails: {error}"));
         }
         let mut breaches = during("the build", meter.steps(&built.cost));
+        // A node counts and shrinks its buffers only when it measures its memory.
+        breaches.extend(during("the rest", meter.steps(&rig.wait(SECOND / 5)?)));
         let value_bytes = rig.data_bytes() - blank_bytes;
         let counted_bytes = rig.counted_bytes();
         if value_bytes > counted_bytes * 3 / 2 + SLOT_HEADS_BYTES + SLACK_BYTES {
