@@ -405,7 +405,7 @@ fn a_transaction_that_restarts_after_a_move_calls_no_function_that_it_has_missed
     let loader = ConnId(4);
     begin_stalled_move(&mut host);
     let lines = format!("MULTI\nFCALL read 1 {later}\nSET {own} 1\nEXEC\nSET {later} 2");
-    assert_eq!(ask(&mut host, &lines), "+OK +QUEUED +QUEUED");
+    assert_eq!(ask(&mut host, &lines), "");
 
     let library = "#!lua name=reads\nredis.register_function('read', \
                    function(keys) return redis.call('GET', keys[1]) end)";
@@ -416,7 +416,11 @@ fn a_transaction_that_restarts_after_a_move_calls_no_function_that_it_has_missed
     host.wait(1_000_000);
     assert!(host.take_answer_of(loader).ends_with("reads\r\n"));
     // A call in the restart would read the 2 of the client's later command.
-    assert_eq!(host.take_answer(), "*2\r\n-ERR Function not found\r\n+OK\r\n+OK\r\n");
+    let queued = "+OK\r\n+QUEUED\r\n+QUEUED\r\n";
+    assert_eq!(
+        host.take_answer(),
+        format!("{queued}*2\r\n-ERR Function not found\r\n+OK\r\n+OK\r\n")
+    );
 }
 
 /// A commit in shard 0 could wait there for a transaction that waits for the watched keys.

@@ -142,7 +142,7 @@ fn jobs_read_dirty_keys_in_slices() {
     run_job(host);
     assert!(!host.jobs.is_empty());
     host.holds_jobs = false;
-    assert_eq!(after_ms(host, 1), ":1 :1 :1");
+    assert_eq!(after_ms(host, 1), "+OK +QUEUED +QUEUED +QUEUED :1 :1 :1");
     assert_eq!(ask(host, COUNT), ":3");
 }
 

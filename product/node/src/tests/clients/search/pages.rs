@@ -89,7 +89,7 @@ fn shard_answers_a_transaction_of_searches_in_one_job() {
     ask(host, &format!("MULTI;{COUNT};{COUNT};EXEC"));
     host.ask_as(OTHER, "DEL d0");
     host.holds_jobs = false;
-    assert_eq!(after_ms(host, 10), ":3 :3");
+    assert_eq!(after_ms(host, 10), "+OK +QUEUED +QUEUED :3 :3");
     assert_eq!(ask(host, COUNT), ":2");
 }
 
