@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use flotilla_node::PasswordHash;
+use flotilla_node::{LinkSecrets, PasswordHash};
 
-use crate::clients::secrets::secrets_after;
 use crate::clock::MILLI;
 use crate::config::Config;
 use crate::fault::{Fault, FaultMix};
@@ -360,6 +359,19 @@ impl fmt::Display for Features {
         let names: Vec<&str> = self.iter().map(Feature::name).collect();
         f.write_str(&if names.is_empty() { "none".to_owned() } else { names.join(",") })
     }
+}
+
+/// The secrets of the file after so many steps: the next secret is added, moves to the front, and
+/// then stands alone.
+pub(crate) fn secrets_after(step: u64) -> LinkSecrets {
+    let old = format!("secret {} of the nodes", step / 3);
+    let new = format!("secret {} of the nodes", step / 3 + 1);
+    let lines = match step % 3 {
+        0 => vec![old],
+        1 => vec![old, new],
+        _ => vec![new, old],
+    };
+    LinkSecrets::new(lines.iter().map(String::as_bytes))
 }
 
 #[cfg(test)]

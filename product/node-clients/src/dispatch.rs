@@ -459,7 +459,8 @@ fn reject(caller: &mut Caller, spec: &'static Spec, error: &[u8]) -> NodeCheck {
     if ends_watch { NodeCheck::WatchEnded } else { NodeCheck::Rejected }
 }
 
-/// The path of a command that goes whole to one shard, and the values that all commands of a pipeline share.
+/// The path of a command that goes whole to one shard, and the values that all commands of a
+/// pipeline share.
 pub(crate) struct FastPath<'a> {
     pub(crate) shards: &'a Shards,
     pub(crate) conn: ConnId,

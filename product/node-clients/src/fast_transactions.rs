@@ -1,4 +1,5 @@
-//! The fast path of a transaction: each command goes whole to the same shard, and nothing is watched.
+//! The fast path of a transaction: each command goes whole to the same shard, and nothing is
+//! watched.
 //!
 //! Such a transaction needs no plan. Its commands become joined requests, exactly as `multi.rs`
 //! would make them. That file starts all other transactions, and each one that has to wait.

@@ -58,7 +58,8 @@ impl Samples {
         true
     }
 
-    /// Counts a call that is not due to be sampled. Returns false, and counts nothing, for one that is.
+    /// Counts a call that is not due to be sampled. Returns false, and counts nothing, for one that
+    /// is.
     #[inline]
     pub fn skips(&self, facts: &Facts, kind: Sampled) -> bool {
         let interval = interval_micros(facts, kind);

@@ -8,8 +8,8 @@
 //! writes until it has the token of all voters, and then makes a *final* grant of nearly all spare
 //! memory. Under that grant the request runs, or is refused.
 //!
-//! The old values of a snapshot lower the spare memory only until that snapshot is written, and must
-//! cause no refusal. So a snapshot with too many of them has the node's token.
+//! The old values of a snapshot lower the spare memory only until that snapshot is written, and
+//! must cause no refusal. So a snapshot with too many of them has the node's token.
 //!
 //! | a voter's token is | the leader waits | and then grants |
 //! |---|---|---|

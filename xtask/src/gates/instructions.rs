@@ -159,7 +159,8 @@ fn finish(child: Child, placing: &str, directory: &Path) -> anyhow::Result<Count
 
 fn print_nodes(counted: &[Counted]) {
     println!(
-        "| instructions per SET of 64 bytes, turns of 32 | leader | a follower | all | code misses | data misses |"
+        "| instructions per SET of 64 bytes, turns of 32 | leader | a follower | all \
+         | code misses | data misses |"
     );
     println!("|---|--:|--:|--:|--:|--:|");
     for ((_, words), counted) in PLACINGS.into_iter().zip(counted) {

@@ -1,5 +1,6 @@
 //! Builds the packages' binary with profile-guided optimization: a first build counts its branches
-//! under `flotilla bench` and the loads of `training.rs`, and a second is optimized by these counts.
+//! under `flotilla bench` and the loads of `training.rs`, and a second is optimized by these
+//! counts.
 
 use std::fs;
 use std::path::PathBuf;

@@ -35,7 +35,7 @@ pub(crate) mod redis_replicas;
 mod scanner;
 pub(crate) mod scripted;
 mod searcher;
-pub(crate) mod secrets;
+mod secrets;
 pub(crate) mod sessions;
 mod tenants;
 pub(crate) mod workers;

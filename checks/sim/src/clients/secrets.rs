@@ -1,14 +1,12 @@
 //! The operator who rotates the secret of the links, by the manual's three steps (P20).
 //!
-//! A step changes the files of all machines. A node reads its file at a start, and otherwise at some
-//! later moment. The other clients' checkers show that the nodes keep finding each other.
-
-use flotilla_node::LinkSecrets;
+//! A step changes the files of all machines. A node reads its file at a start, and otherwise at
+//! some later moment. The other clients' checkers show that the nodes keep finding each other.
 
 use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::event::ClientEvent;
-use crate::features::Feature;
+use crate::features::{Feature, secrets_after};
 
 /// The longest time between two readings of the file, at any nodes.
 const PACE: Micros = 60 * MILLI;
@@ -20,19 +18,6 @@ pub(super) struct SecretOperator {
     step: u64,
     /// The machines whose nodes may lack the last step.
     behind: Vec<usize>,
-}
-
-/// The secrets of the file after so many steps: the next secret is added, moves to the front, and
-/// then stands alone.
-pub(crate) fn secrets_after(step: u64) -> LinkSecrets {
-    let old = format!("secret {} of the nodes", step / 3);
-    let new = format!("secret {} of the nodes", step / 3 + 1);
-    let lines = match step % 3 {
-        0 => vec![old],
-        1 => vec![old, new],
-        _ => vec![new, old],
-    };
-    LinkSecrets::new(lines.iter().map(String::as_bytes))
 }
 
 impl SecretOperator {

@@ -56,7 +56,8 @@ pub(super) struct Tenants {
     running: Option<(Errand, VecDeque<String>)>,
     /// Whether the last errands are still to be added.
     is_open: bool,
-    /// The values that were sent to the database with the quota, and those that it has acknowledged.
+    /// The values that were sent to the database with the quota, and those that it has
+    /// acknowledged.
     sent_values: u64,
     stored_values: u64,
 }

@@ -112,7 +112,8 @@ const TIME_SERIES: ModuleFamily = ModuleFamily {
     creators: "ts.add ts.add ts.createrule",
     small_value: &["TS.ADD @ 5 1 LABELS room 1"],
     large_value: |bytes| {
-        // Such a sample takes about 8 bytes. Each takes time to build, so there are at most 300,000.
+        // Such a sample takes about 8 bytes. Each takes time to build, so there are at most
+        // 300,000.
         let samples = |request: usize| {
             let times = 100 * request..100 * (request + 1);
             times.map(|time| format!("@ {time} 0.{}", time * 7_919 + 1)).collect::<Vec<_>>()

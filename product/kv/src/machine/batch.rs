@@ -170,8 +170,8 @@ impl Execution<'_> {
             }
             let (command, sender) = commands.next()?;
             // The session holds many replies that the origin has not confirmed. If the next group
-            // may add a long one, the shard skips the rest of the batch, and the origin resends that
-            // rest in a new epoch.
+            // may add a long one, the shard skips the rest of the batch, and the origin resends
+            // that rest in a new epoch.
             if self.session.reply_bytes() >= reply_bytes_max
                 && !is_within_group
                 && self.postpones_rest(command, commands.clone(), sink)

@@ -1,7 +1,7 @@
 //! Prefetches the members of large hashes, sets and sorted sets for the next commands.
 //!
-//! A lookup waits for about three dependent loads on each level of its tree. Here all lookups descend
-//! together, so that the processor overlaps their misses. A wrong guess only wastes time.
+//! A lookup waits for about three dependent loads on each level of its tree. Here all lookups
+//! descend together, so that the processor overlaps their misses. A wrong guess only wastes time.
 
 use std::hint::black_box;
 use std::ops::BitXor;

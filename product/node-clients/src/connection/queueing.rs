@@ -259,7 +259,8 @@ impl Client {
         self.transaction.is_open() && !self.transaction.is_refused()
     }
 
-    /// Whether the transaction may execute, and needs no check of a watch, of slots or of cached keys.
+    /// Whether the transaction may execute, and needs no check of a watch, of slots or of cached
+    /// keys.
     pub(crate) fn has_plain_transaction(&self) -> bool {
         self.may_execute()
             && self.watch.keys() == 0

@@ -55,8 +55,8 @@ impl Sent {
         self.texts.iter().map(|(name, _)| *name)
     }
 
-    /// Records a run that needs no restart. Returns false if its first `reply` shows that it may not
-    /// have reached the shard, and so proves nothing about the shard's cache.
+    /// Records a run that needs no restart. Returns false if its first `reply` shows that it may
+    /// not have reached the shard, and so proves nothing about the shard's cache.
     pub(super) fn record_run(&self, history: &mut History, shard: ShardId, reply: &[u8]) -> bool {
         let has_run = !matches!(ReplyKind::of(reply), ReplyKind::Refused | ReplyKind::Uncertain);
         if has_run {

@@ -2,10 +2,10 @@
 //!
 //! The [`catalog`] resolves a call into its script, and [`plan`] picks the shard. A script whose
 //! keys are all in one shard runs on every replica of that shard, as one command of the log (P16);
-//! a [`job`] or a [`pipelined`] call follows such a run. A script without declared keys first tries the shard that ran it
-//! last. The [`coordinator`](flotilla_node_coordinator) runs a cross-shard script, on values that
-//! the other shards lend. If the shard finds that a script lacks something, the script has no
-//! effect and this node restarts it:
+//! a [`job`] or a [`pipelined`] call follows such a run. A script without declared keys first tries
+//! the shard that ran it last. The [`coordinator`](flotilla_node_coordinator) runs a cross-shard
+//! script, on values that the other shards lend. If the shard finds that a script lacks something,
+//! the script has no effect and this node restarts it:
 //!
 //! | the script | is |
 //! |---|---|

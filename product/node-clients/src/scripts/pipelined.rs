@@ -1,7 +1,7 @@
 //! A *pipelined call*: a lone call that travels like any write, while its client goes on.
 //!
-//! The node keeps only the script, since the client has a copy of the command. Nearly every such call
-//! ends with its reply. Any other answer of the shard turns the call into a [`Job`].
+//! The node keeps only the script, since the client has a copy of the command. Nearly every such
+//! call ends with its reply. Any other answer of the shard turns the call into a [`Job`].
 
 use flotilla_access::User;
 use flotilla_kv::{Args, ArgsBuf};

@@ -76,8 +76,8 @@ impl Timer {
         self.due <= now
     }
 
-    /// Whether the deadline has come during a poll, which has then ended in time. The process was not
-    /// paused in that case, and the timer needs no second poll.
+    /// Whether the deadline has come during a poll, which has then ended in time. The process was
+    /// not paused in that case, and the timer needs no second poll.
     pub(super) fn has_just_come(&self, asleep_at: Time, awake_at: Time) -> bool {
         asleep_at < self.due
             && self.due <= awake_at

@@ -2,7 +2,7 @@
 
 pub(super) mod table;
 
-use flotilla_filters::{Bloom, BloomOptions, ChunkError, Filter, TooLarge, load_chunk};
+use flotilla_filters::{Bloom, BloomOptions, ChunkError, Filter, load_chunk};
 use flotilla_module::Array;
 use flotilla_resp::encode;
 
@@ -117,17 +117,15 @@ fn add_each(filter: &mut Bloom, items: ArgsIter<'_>, out: &mut Vec<u8>) -> Resul
     reserve_additions(filter, items.clone())?;
     let count = items.len();
     for (position, item) in items.enumerate() {
-        match filter.add(item) {
-            Ok(is_new) => encode::boolean(out, is_new),
-            Err(TooLarge) => {
-                let text = match filter.expansion() {
-                    None => "ERR non scaling filter is full",
-                    Some(_) => "ERR the filter is full, and its next table would exceed its limits",
-                };
-                encode::error(out, text);
-                return Ok(position + 1);
-            }
-        }
+        let Ok(is_new) = filter.add(item) else {
+            let text = match filter.expansion() {
+                None => "ERR non scaling filter is full",
+                Some(_) => "ERR the filter is full, and its next table would exceed its limits",
+            };
+            encode::error(out, text);
+            return Ok(position + 1);
+        };
+        encode::boolean(out, is_new);
     }
     Ok(count)
 }
