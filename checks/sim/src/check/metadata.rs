@@ -68,9 +68,14 @@ impl Permissions {
                 let mut keys = step.spec.keys(args).into_iter().flatten();
                 keys.all(|(_, key)| matches!(key, [.., b':', b'a'..=b'c']))
             }
-            Self::SomeKeys => step.keys >> (KEYS - 1) == 0,
+            Self::SomeKeys => self.allows_declaring(step),
             Self::NoChannels => !is_publish(step.spec),
         }
+    }
+
+    /// Whether a script may declare all keys that a step can reach.
+    pub(crate) fn allows_declaring(self, step: &Step) -> bool {
+        self != Self::SomeKeys || step.keys >> (KEYS - 1) == 0
     }
 }
 

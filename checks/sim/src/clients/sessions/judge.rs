@@ -316,8 +316,11 @@ impl<'a> Judge<'a> {
             }
             _ if DENIALS.into_iter().any(has) => {
                 self.marks.push(Mark::Denied);
-                let denies =
-                    |it| it == 0 || !steps.iter().all(|step| Permissions::of(it).allows(step));
+                let has_script = items.iter().any(|item| matches!(item, Item::Script(_)));
+                let allows = |permissions: Permissions, step| {
+                    permissions.allows(step) && (!has_script || permissions.allows_declaring(step))
+                };
+                let denies = |it| it == 0 || !steps.iter().all(|step| allows(Permissions::of(it), step));
                 self.sees(MetadataRecord::User, denies)?;
                 self.role == Role::Restricted
             }
