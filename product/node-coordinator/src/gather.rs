@@ -13,7 +13,8 @@ use std::ops::Range;
 
 use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
 use flotilla_kv::execute::{
-    MAX_REPLY_BYTES, NEEDS_MEMORY, OUT_OF_MEMORY, compound, read_reply_error, reply_too_long,
+    COPY_WORK_PER_BYTE, MAX_REPLY_BYTES, NEEDS_MEMORY, OUT_OF_MEMORY, charge, compound,
+    read_reply_error, reply_too_long,
 };
 use flotilla_node_base::id_map::IdHashMap;
 use flotilla_node_requests::errors::{ABORTED, PARTLY_APPLIED};
@@ -299,6 +300,7 @@ impl Gather {
             // The client will get an error, so the memory is freed at once.
             self.replies = Vec::new();
         } else {
+            charge(reply.len() as u64 * COPY_WORK_PER_BYTE);
             self.replies.extend_from_slice(reply);
         }
         self.missing == 0

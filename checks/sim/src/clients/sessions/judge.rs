@@ -320,7 +320,8 @@ impl<'a> Judge<'a> {
                 let allows = |permissions: Permissions, step| {
                     permissions.allows(step) && (!has_script || permissions.allows_declaring(step))
                 };
-                let denies = |it| it == 0 || !steps.iter().all(|step| allows(Permissions::of(it), step));
+                let denies =
+                    |it| it == 0 || !steps.iter().all(|step| allows(Permissions::of(it), step));
                 self.sees(MetadataRecord::User, denies)?;
                 self.role == Role::Restricted
             }

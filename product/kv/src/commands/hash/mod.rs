@@ -23,7 +23,7 @@ use crate::args::Args;
 use crate::execute::number::integer;
 use crate::execute::options::{Keyword, Unit};
 use crate::execute::pages::MemberPage;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max, write_one};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max, reserve_work, write_one};
 use crate::parse::parse_i64;
 use crate::values::{Element, Hash, HashEdit};
 use flotilla_resp::encode;
@@ -174,6 +174,8 @@ fn every_entry<R>(
     write: impl Fn([Element<'_>; 2], &mut Vec<u8>) -> R,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
+    // Short entries take more time than the length of their reply shows.
+    reserve_work(hash.map_or(0, Hash::len))?;
     let start = out.len();
     for entry in hash.into_iter().flat_map(Hash::entries) {
         write(entry, out);
