@@ -10,14 +10,18 @@
 //! expiry.
 //!
 //! The header of a sketch can cache the count. Every change marks that count as stale. Unlike in
-//! Redis, `PFCOUNT` does not store a new count, since a read may change nothing.
+//! Redis, `PFCOUNT` does not store a new count, since a read may change nothing. Each thread
+//! remembers its recent counts instead.
 
 pub(super) mod table;
 
 mod sketch;
 
+use std::cell::Cell;
+
 use super::string::range::write_part;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reserve_work};
+use crate::hashing::KeyHasher;
 use crate::limits::SOURCE_BYTES_MAX;
 use crate::values::StringView;
 use flotilla_resp::encode;
@@ -94,7 +98,7 @@ pub(crate) fn pfcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
                 if sketch.cached_count().is_none() {
                     reserve_work(SKETCH_ELEMENTS)?;
                 }
-                sketch.count().ok_or(CORRUPTED)?
+                count_of(&sketch, call.keyspace.hasher()).ok_or(CORRUPTED)?
             }
             None => 0,
         }
@@ -104,6 +108,27 @@ pub(crate) fn pfcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fail
     };
     encode::integer(out, count as i64);
     Ok(())
+}
+
+/// The count of a sketch, which is remembered if the sketch is dense; `None` if it is corrupted.
+fn count_of(sketch: &Sketch<'_>, hasher: &KeyHasher) -> Option<u64> {
+    const REMEMBERED_COUNTS: usize = 256;
+    thread_local! {
+        /// The hash of a whole string, and its count. The hash also chooses the place.
+        static COUNTS: [Cell<Option<(u64, u64)>>; REMEMBERED_COUNTS] =
+            const { [const { Cell::new(None) }; REMEMBERED_COUNTS] };
+    }
+    if !sketch.is_dense() || !sketch.is_count_stale() {
+        return sketch.count();
+    }
+    let hash = hasher.hash(sketch.bytes());
+    COUNTS.with(|counts| {
+        let place = &counts[hash as usize % REMEMBERED_COUNTS];
+        let known = place.get().filter(|(known, _)| *known == hash);
+        let count = known.map(|(_, count)| count).or_else(|| sketch.count())?;
+        place.set(Some((hash, count)));
+        Some(count)
+    })
 }
 
 /// `PFMERGE destkey [sourcekey [sourcekey ...]]`

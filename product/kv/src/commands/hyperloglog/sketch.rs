@@ -27,11 +27,15 @@
 //! same count.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 /// Number of registers; the lowest 14 bits of an element's hash choose one.
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 
 const INDEX_BITS: u32 = 14;
+
+/// The number of values that a register can have.
+const VALUES: usize = 1 << 6;
 
 /// The remaining bits of a hash, whose trailing zeros are counted.
 const VALUE_BITS: u32 = 64 - INDEX_BITS;
@@ -273,9 +277,46 @@ impl<'a> Sketch<'a> {
         if let Some(cached) = self.cached_count() {
             return Some(cached);
         }
-        let mut registers = Registers::default();
-        registers.merge(self)?;
-        Some(registers.count())
+        let mut frequencies = [0; VALUES];
+        if self.is_dense() {
+            // Neighbours are often equal. With counters of their own, none waits for the other.
+            let mut by_place = [[0; VALUES]; 4];
+            for four in self.dense_registers() {
+                by_place.iter_mut().zip(four).for_each(|(it, value)| it[usize::from(value)] += 1);
+            }
+            frequencies = std::array::from_fn(|value| by_place.iter().map(|it| it[value]).sum());
+        } else {
+            self.visit_runs(|range, value| frequencies[usize::from(value)] += range.len() as u32)?;
+        }
+        Some(estimate(&frequencies))
+    }
+
+    /// The whole string.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// The registers of a dense string, four at a time.
+    fn dense_registers(&self) -> impl Iterator<Item = [u8; 4]> {
+        self.bytes[HEADER..].as_chunks().0.iter().map(|&[low, middle, high]| {
+            let word = u32::from_le_bytes([low, middle, high, 0]);
+            [0, 6, 12, 18].map(|shift| (word >> shift & 0x3F) as u8)
+        })
+    }
+
+    /// Visits the registers and the value of each run of a sparse string; `None` if the string is
+    /// corrupted.
+    fn visit_runs(&self, mut visit: impl FnMut(Range<usize>, u8)) -> Option<()> {
+        let mut rest = &self.bytes[HEADER..];
+        let mut first = 0;
+        while !rest.is_empty() {
+            let run = Run::read(rest).filter(|run| first + run.len <= REGISTERS)?;
+            visit(first..first + run.len, run.value);
+            rest = &rest[run.bytes..];
+            first += run.len;
+        }
+        // The runs must cover all registers.
+        (first == REGISTERS).then_some(())
     }
 }
 
@@ -308,23 +349,15 @@ impl Registers {
     /// Raises each register to its value in `sketch`; `None` if the string is corrupted.
     pub(super) fn merge(&mut self, sketch: &Sketch<'_>) -> Option<()> {
         if sketch.is_dense() {
-            for (index, register) in self.0.iter_mut().enumerate() {
-                *register = (*register).max(sketch.dense(index));
+            for (own, theirs) in
+                self.0.as_chunks_mut::<4>().0.iter_mut().zip(sketch.dense_registers())
+            {
+                *own = std::array::from_fn(|place| own[place].max(theirs[place]));
             }
             return Some(());
         }
-        let mut rest = &sketch.bytes[HEADER..];
-        let mut first = 0;
-        while !rest.is_empty() {
-            let run = Run::read(rest)?;
-            for register in self.0.get_mut(first..first + run.len)? {
-                *register = (*register).max(run.value);
-            }
-            rest = &rest[run.bytes..];
-            first += run.len;
-        }
-        // The runs must cover all registers.
-        (first == REGISTERS).then_some(())
+        sketch
+            .visit_runs(|range, value| self.0[range].iter_mut().for_each(|it| *it = value.max(*it)))
     }
 
     /// The indexes and values of the registers that are not 0.
@@ -332,22 +365,27 @@ impl Registers {
         self.0.iter().copied().enumerate().filter(|&(_, value)| value > 0)
     }
 
-    /// The estimated number of elements [Ertl 2017, arXiv:1702.01284, algorithm 6].
+    /// The estimated number of elements.
     pub(super) fn count(&self) -> u64 {
-        // The number of registers with each value. No value has more than 6 bits.
-        let mut frequencies = [0_u32; 64];
+        let mut frequencies = [0; VALUES];
         self.0.iter().for_each(|&value| frequencies[usize::from(value)] += 1);
-        let total = REGISTERS as f64;
-        let highest = VALUE_BITS as usize + 1;
-        let mut sum = total * tau((total - f64::from(frequencies[highest])) / total);
-        for &frequency in frequencies[1..highest].iter().rev() {
-            sum = f64::midpoint(sum, f64::from(frequency));
-        }
-        sum += total * sigma(f64::from(frequencies[0]) / total);
-        // One half divided by the logarithm of 2.
-        const ALPHA: f64 = 0.721_347_520_444_481_7;
-        (ALPHA * total * total / sum).round() as u64
+        estimate(&frequencies)
     }
+}
+
+/// Estimates the number of elements from the number of registers with each value [Ertl 2017,
+/// arXiv:1702.01284, algorithm 6].
+fn estimate(frequencies: &[u32; VALUES]) -> u64 {
+    let total = REGISTERS as f64;
+    let highest = VALUE_BITS as usize + 1;
+    let mut sum = total * tau((total - f64::from(frequencies[highest])) / total);
+    for &frequency in frequencies[1..highest].iter().rev() {
+        sum = f64::midpoint(sum, f64::from(frequency));
+    }
+    sum += total * sigma(f64::from(frequencies[0]) / total);
+    // One half divided by the logarithm of 2.
+    const ALPHA: f64 = 0.721_347_520_444_481_7;
+    (ALPHA * total * total / sum).round() as u64
 }
 
 /// The paper's σ, which corrects for the registers that are 0: sums its series until the sum stops
