@@ -92,9 +92,10 @@ class Sender:
         """Returns the server's CPU time for one instance of the pattern."""
         instances = map(way.wrap, self.instances(self.case.pattern))
         first = next(instances)
-        until = time.monotonic() + self.server.session.seconds(seconds)
 
         def commands() -> Iterator[loads.Command]:
+            # The time begins once the clients are connected.
+            until = time.monotonic() + self.server.session.seconds(seconds)
             yield from first
             while time.monotonic() < until:
                 yield from chain.from_iterable(islice(instances, way.connections * way.depth))
