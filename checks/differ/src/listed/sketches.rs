@@ -14,13 +14,14 @@ pub(super) const DIGEST_RULES: &[Rule] = &[
         "compression by a read",
         "Redis compresses a t-digest for a read, and Flotilla only a copy. So `TDIGEST.INFO` \
          divides the observations differently between merged and unmerged ones, and estimates \
-         after further additions may differ within their error bounds.",
+         after further additions may differ within their error bounds. The same holds after a \
+         `TDIGEST.MERGE` over several shards.",
         compression_by_read,
     ),
     Rule::excusing(
         "one observation",
         "The estimates of a t-digest with one observation follow from that observation. Redis \
-         answers as if the digest were empty, and leaves it unmerged for `TDIGEST.MERGE`.",
+         answers as if the digest were empty.",
         has_one_observation,
     ),
     Rule::excusing(
@@ -45,8 +46,9 @@ fn is_estimate(command: &Command) -> bool {
 
 fn compression_by_read(exchange: &mut Exchange<'_>) {
     let key = exchange.command.text(1);
-    let was_read = exchange.earlier.iter().any(|it| is_estimate(it) && it.text(1) == key);
-    if !was_read || !exchange.command.is("TDIGEST.INFO") {
+    let may_compress = |it: &Command| is_estimate(it) || it.is("TDIGEST.MERGE");
+    let was_compressed = exchange.earlier.iter().any(|it| may_compress(it) && it.text(1) == key);
+    if !was_compressed || !exchange.command.is("TDIGEST.INFO") {
         return;
     }
     let is_kept =
@@ -65,20 +67,6 @@ fn compression_by_read(exchange: &mut Exchange<'_>) {
 fn has_one_observation(exchange: &Exchange<'_>) -> bool {
     let key = exchange.command.text(1);
     let additions = exchange.earlier.iter().filter(|it| it.is("TDIGEST.ADD") && it.text(1) == key);
-    let is_observations = |name: &Value| text(name) == "Observations";
-    let shows_one = |reply: &Value| match reply {
-        Value::Map(fields) => {
-            fields.iter().any(|it| is_observations(&it.0) && it.1 == Value::Integer(1))
-        }
-        Value::Array(words) => {
-            words.windows(2).any(|it| is_observations(&it[0]) && it[1] == Value::Integer(1))
-        }
-        _ => false,
-    };
-    let follows_merge = exchange.earlier.iter().any(|it| it.is("TDIGEST.MERGE"));
-    if exchange.command.is("TDIGEST.INFO") {
-        return follows_merge && shows_one(&exchange.ours) && shows_one(&exchange.theirs);
-    }
     is_estimate(exchange.command) && additions.map(|it| it.args.len() - 2).sum::<usize>() == 1
 }
 
