@@ -96,8 +96,7 @@ pub(crate) fn run(write: bool) -> anyhow::Result<()> {
         let mut add =
             |kind, value| measures.push(Measure { name: format!("{kind}/{placing}"), value });
         add("instructions", counted.leader() + counted.followers());
-        // These cases bound the growth with the data, which instructions show.
-        if !placing.starts_with("crowded-") {
+        if simulates_caches(placing) {
             MISSES
                 .into_iter()
                 .zip(counted.misses())
@@ -105,6 +104,11 @@ pub(crate) fn run(write: bool) -> anyhow::Result<()> {
         }
     }
     settle(&measures, write)
+}
+
+/// The crowded cases take long, and bound only the growth with the data, which instructions show.
+fn simulates_caches(placing: &str) -> bool {
+    !placing.starts_with("crowded-")
 }
 
 /// Fails without valgrind. Prints the tools' versions, since the counts depend on them.
@@ -129,7 +133,9 @@ fn start(program: &Path, placing: &str, directory: &Path) -> anyhow::Result<Chil
     let out = directory.join(placing);
     let mut valgrind = Command::new("valgrind");
     valgrind.args(["--quiet", "--tool=callgrind"]);
-    valgrind.arg("--cache-sim=yes").args(CACHES);
+    if simulates_caches(placing) {
+        valgrind.arg("--cache-sim=yes").args(CACHES);
+    }
     valgrind.args(["--compress-strings=no", "--compress-pos=no"]);
     valgrind.env("GLIBC_TUNABLES", COPIES_BY_LOOPS);
     for function in [LEADER, FOLLOWER] {
@@ -163,9 +169,10 @@ fn print_nodes(counted: &[Counted]) {
          | code misses | data misses |"
     );
     println!("|---|--:|--:|--:|--:|--:|");
-    for ((_, words), counted) in PLACINGS.into_iter().zip(counted) {
+    for ((placing, words), counted) in PLACINGS.into_iter().zip(counted) {
         let (leader, followers) = (counted.leader(), counted.followers());
-        let [code_misses, data_misses] = counted.misses().map(number);
+        let shown = |count| if simulates_caches(placing) { number(count) } else { "-".to_owned() };
+        let [code_misses, data_misses] = counted.misses().map(shown);
         println!(
             "| {words} | {} | {} | {} | {code_misses} | {data_misses} |",
             number(leader),
