@@ -67,7 +67,7 @@ fn has_brace(key: &[u8]) -> bool {
     let has_zero =
         |word: u64| word.wrapping_sub(0x0101_0101_0101_0101) & !word & 0x8080_8080_8080_8080 != 0;
     eights.iter().any(|&eight| has_zero(u64::from_le_bytes(eight) ^ 0x7B7B_7B7B_7B7B_7B7B))
-        || rest.iter().fold(false, |found, &byte| found || byte == b'{')
+        || rest.contains(&b'{')
 }
 
 /// CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected. Uses slicing-by-8: the tables

@@ -107,13 +107,17 @@ impl SlotTable {
         value: &[u8],
         expires_at_ms: Option<u64>,
     ) -> (u64, u64) {
-        let of_old = |old: ItemView<'_>| {
-            let value = old.value();
-            (value.len() as u64, digest::of_value(hash, value, 0), old.expires_at_ms())
-        };
-        let table = self.table_mut(hash);
-        let (old_len, old_digest, old_expiry) =
-            table.replace_string(bucket, key, value, expires_at_ms, of_old);
+        let (old_len, old_digest, old_expiry) = self.table_mut(hash).replace_string(
+            bucket,
+            key,
+            value,
+            expires_at_ms,
+            #[inline(always)]
+            |old: ItemView<'_>| {
+                let value = old.value();
+                (value.len() as u64, digest::of_value(hash, value, 0), old.expires_at_ms())
+            },
+        );
         let bytes = (value.len() as u64).wrapping_sub(old_len);
         let digest = digest::of_value(hash, value, 0).wrapping_sub(old_digest);
         self.totals.add(bytes, digest);

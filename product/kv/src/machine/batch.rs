@@ -350,7 +350,7 @@ pub(super) fn small_batch_commands(entry: EntryView<'_>) -> impl Iterator<Item =
 }
 
 /// The first lookup of a logged command. A script most likely begins with its first declared key.
-#[inline]
+#[inline(always)]
 pub(super) fn lookup_of(ChunkCommand { slot, args, .. }: ChunkCommand<'_>) -> Upcoming<'_> {
     if slot == WHOLE_SHARD
         && let Some(key) = first_declared_key(args)
