@@ -3,7 +3,7 @@
 //!
 //! Both set the same bits as the filters of Redis. So a filter that moves in either direction gives
 //! the same answer for every item. A filter is a chain of tables, each an
-//! [`Array`](flotilla_module::Array), and grows by a further table. This crate knows neither keys
+//! [`Array`], and grows by a further table. This crate knows neither keys
 //! nor replies, and tells its caller the memory and the work of an operation beforehand.
 //!
 //! # Invariants

@@ -116,7 +116,7 @@ impl dyn ModuleValue {
         (self as &dyn Any).downcast_ref()
     }
 
-    /// Like [`Self::downcast`], for a change.
+    /// Like `downcast`, for a change.
     pub fn downcast_mut<T: ModuleValue>(&mut self) -> Option<&mut T> {
         (self as &mut dyn Any).downcast_mut()
     }

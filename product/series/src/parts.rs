@@ -4,7 +4,7 @@
 //! `GROUPBY`, a shard sends the samples instead. The merge then reduces them in the order of the
 //! names, so that no rounding depends on the shards.
 //!
-//! A part consists of the numbers and strings of a [header](HeaderWriter):
+//! A part consists of the numbers and strings of a [header](flotilla_module::HeaderWriter):
 //!
 //! | fields | contents |
 //! |---|---|
