@@ -137,6 +137,14 @@ impl Replies {
         self.store(&reply).start
     }
 
+    /// Makes room for so many more bytes, and counts the work of moving the earlier ones.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        if self.bytes.capacity() - self.bytes.len() < bytes {
+            charge(self.bytes.len() as u64 * COPY_WORK_PER_BYTE);
+            self.bytes.reserve(bytes);
+        }
+    }
+
     /// Removes all answers, and keeps the allocation up to a limit. The invalidations and messages
     /// stay.
     pub fn clear(&mut self) {

@@ -411,7 +411,7 @@ impl LeaderState {
             later_bytes -= reply.len();
             let start = replies.store_owned(reply);
             // The buffer grows once, and so does not copy a transaction's replies again.
-            replies.bytes.reserve(later_bytes);
+            replies.reserve(later_bytes);
             if let Some((barrier, _)) = done.cut {
                 finish_answer(shard, read, barrier, (outcome, start), replies);
             } else {
