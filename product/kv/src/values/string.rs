@@ -4,7 +4,7 @@
 //! a string above [`FLAT_BYTES_MAX`] in pieces of equal size, which are the entries of a
 //! [tree](super::tree). So the string shares the mechanisms of large collections:
 //!
-//! - A write copies and hashes only the pieces that it touches.
+//! - A write hashes only the pieces that it touches, and copies those that grow or are shared.
 //! - Snapshots, the undo log and `COPY` share the pieces, copy on write.
 //! - The digest of the pieces does not depend on the key, so a rename reads none of them.
 //! - The pieces are sent, loaded and freed a few at a time.
@@ -22,6 +22,7 @@ use std::ops::Range;
 
 use super::tree::{EntryAddress, Tree};
 use super::{Element, Large, Sums, Value};
+use crate::hashing::chain_around_write;
 use crate::level::Gate;
 use crate::rare::Limit;
 
@@ -83,22 +84,35 @@ impl StringTree {
     pub(crate) fn write(&mut self, offset: usize, patch: &[u8]) {
         let end = offset + patch.len();
         let len = self.len.max(end);
-        let mut piece = Vec::with_capacity(self.piece_bytes);
+        let mut piece = Vec::new();
         for number in self.pieces_written_by(offset..end) {
             let start = number * self.piece_bytes;
+            let piece_end = len.min(start + self.piece_bytes);
+            // A piece of the gap gets an empty part.
+            let within = offset.clamp(start, piece_end) - start;
+            let part = &patch[start.saturating_sub(offset)..piece_end.clamp(offset, end) - offset];
+            if piece_end <= self.len {
+                self.overwrite(number, within, part);
+                continue;
+            }
             piece.clear();
             if start < self.len {
                 piece.extend_from_slice(self.piece(number));
             }
-            piece.resize(self.piece_bytes.min(len - start), 0);
-            let from = offset.max(start);
-            let to = end.min(start + piece.len());
-            if from < to {
-                piece[from - start..to - start].copy_from_slice(&patch[from - offset..to - offset]);
-            }
+            piece.resize(piece_end - start, 0);
+            piece[within..][..part.len()].copy_from_slice(part);
             self.put(number, &piece);
         }
         self.len = len;
+    }
+
+    /// Writes `part` into the piece with this number, which keeps its length.
+    fn overwrite(&mut self, number: usize, within: usize, part: &[u8]) {
+        let (before, after) = self.pieces.edit(EntryAddress::At(number), |leaf, at, _| {
+            (0, chain_around_write(number as u64, leaf.text_mut(at), within, part))
+        });
+        let of_digest = |digest| Sums { bytes: 0, digest };
+        self.sums = self.sums.changed(of_digest(before), of_digest(after));
     }
 
     /// Appends a piece from a snapshot; `None` if the piece breaks an invariant. The first piece

@@ -1,17 +1,19 @@
 //! Descends many trees at once, to load the paths of upcoming lookups (`values/prefetch.rs`).
 
-use super::{CACHE_LINE, Node, Tree, count_below};
+use super::extent::{Extent, WORDS_PER_LINE};
+use super::{CACHE_LINE, Node, Tree};
 use crate::values::prefetch::read;
 
 /// The way to a sort word, as far as it is known.
 pub(crate) struct Descent<'a, const WIDTH: usize> {
     node: &'a Node<WIDTH>,
+    extent: Extent,
     word: u64,
 }
 
 impl<'a, const WIDTH: usize> Descent<'a, WIDTH> {
     pub(crate) fn new(tree: &'a Tree<WIDTH>, word: u64) -> Self {
-        Self { node: &tree.root, word }
+        Self { node: &tree.root, extent: Extent::whole(tree.len), word }
     }
 
     /// Takes all descents to their entries. No load of a pass depends on another load of that pass.
@@ -32,10 +34,11 @@ impl<'a, const WIDTH: usize> Descent<'a, WIDTH> {
 
     fn read_words(&self) -> u64 {
         let words = match self.node {
-            Node::Leaf(leaf) => &leaf.words,
-            Node::Inner(inner) => &inner.words,
+            Node::Leaf(leaf) => &leaf.words[..],
+            Node::Inner(inner) => &inner.words[1..],
         };
-        let lines = words.iter().step_by(CACHE_LINE / size_of::<u64>());
+        let words = &words[self.extent.near(words.len(), self.word)];
+        let lines = words.iter().step_by(WORDS_PER_LINE);
         lines.chain(words.last()).fold(0, |all, word| all ^ word)
     }
 
@@ -43,13 +46,13 @@ impl<'a, const WIDTH: usize> Descent<'a, WIDTH> {
     fn step(&mut self) -> bool {
         match self.node {
             Node::Inner(inner) => {
-                let number = count_below(&inner.words[1..], self.word);
-                read([inner.lens[number]].into_iter());
+                let number = self.extent.count_below(&inner.words[1..], self.word);
+                self.extent = self.extent.of_child(inner, number);
                 self.node = &inner.children[number].node;
                 true
             }
             Node::Leaf(leaf) => {
-                let at = count_below(&leaf.words, self.word);
+                let at = self.extent.count_below(&leaf.words, self.word);
                 let row = &leaf.row;
                 // The exact offset would have to wait for the codes.
                 let offset = row.payloads.len() * at / leaf.words.len().max(1);
