@@ -31,7 +31,7 @@ const PLACE_MAX: usize = 40;
 pub(super) struct ExactSum {
     /// Digit `i` counts multiples of 2^(64 (`lowest_place` + `i`)). A digit may be negative, and
     /// may exceed 64 bits.
-    digits: SmallVec<i128, 3>,
+    digits: SmallVec<i128, 2>,
     lowest_place: i32,
     /// The sum of the terms that are not finite: 0, an infinity or NaN.
     special: f64,
@@ -153,7 +153,10 @@ impl ExactSum {
             self.lowest_place -= 1;
         }
         let length = (place + 2 - self.lowest_place) as usize;
-        self.digits.resize(length.max(self.digits.len()), 0);
+        // `resize` would call `memset` for these few bytes.
+        while self.digits.len() < length {
+            self.digits.push(0);
+        }
         heap_bytes(self) - bytes_before
     }
 

@@ -12,7 +12,7 @@
 //! (`value.rs`).
 
 use std::hash::{BuildHasher, Hash, Hasher};
-use std::slice;
+use std::{mem, slice};
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
@@ -62,13 +62,16 @@ pub(crate) struct Groups<'a> {
     /// reading the groups.
     table: HashTable<(u64, usize)>,
     all: Vec<Group>,
+    /// The accumulators of all groups, in the order of `all`: one for each reducer.
+    accumulators: Vec<Accumulator>,
 }
 
 #[derive(Debug)]
 struct Group {
     /// A single key lies inline, which spares each lookup and each comparison a cache miss.
     values: SmallVec<Value, 1>,
-    accumulators: Vec<Accumulator>,
+    /// The index of the group's first accumulator, which stays right when `all` is sorted.
+    first: usize,
 }
 
 /// One value for each key of a grouping.
@@ -78,7 +81,13 @@ impl<'a> Groups<'a> {
     /// No groups yet. `seed` seeds the hash table, and no result depends on it.
     pub(super) fn new(grouping: &'a Grouping, seed: u64) -> Self {
         let hasher = FixedState::with_seed(seed);
-        Self { grouping, hasher, table: HashTable::new(), all: Vec::new() }
+        Self {
+            grouping,
+            hasher,
+            table: HashTable::new(),
+            all: Vec::new(),
+            accumulators: Vec::new(),
+        }
     }
 
     /// Adds a row to its group, or to several if the value of a key is a list. A missing value
@@ -98,8 +107,8 @@ impl<'a> Groups<'a> {
             grouping.keys.iter().map(|&slot| slots.get(slot).unwrap_or(&Value::Null)).collect();
         let mut add_to_group = |values: &[&Value]| {
             let group = self.find_or_insert(values, budget)?;
-            let mut reducers = self.all[group].accumulators.iter_mut().zip(&grouping.reducers);
-            reducers.try_for_each(|(it, reducer)| it.add(reducer, position, slots, budget))
+            self.reducers_of(group)
+                .try_for_each(|(it, reducer)| it.add(reducer, position, slots, budget))
         };
         if values.iter().any(|value| matches!(value, Value::List(_))) {
             return visit_combinations(&values, add_to_group);
@@ -129,8 +138,7 @@ impl<'a> Groups<'a> {
         budget: &mut Budget<'_>,
     ) -> Result<()> {
         budget.work.spend(numbers.len(), NUMBER_WORK)?;
-        let reducers = self.all[group].accumulators.iter_mut().zip(&self.grouping.reducers);
-        for ((accumulator, reducer), &number) in reducers.zip(numbers) {
+        for ((accumulator, reducer), &number) in self.reducers_of(group).zip(numbers) {
             accumulator.add_number(reducer, number, budget)?;
         }
         Ok(())
@@ -156,6 +164,8 @@ impl<'a> Groups<'a> {
         // The count comes from another node, but each group takes a byte of the part.
         let lacking = count.min(reader.0.len()).min(ROWS_MAX).saturating_sub(self.all.len());
         self.all.reserve(lacking);
+        // Each accumulator takes a byte too.
+        self.accumulators.reserve((lacking * grouping.reducers.len()).min(reader.0.len()));
         self.table.reserve(lacking, |(hash, _)| *hash);
         let mut values = Vec::with_capacity(grouping.keys.len());
         for _ in 0..count {
@@ -165,8 +175,7 @@ impl<'a> Groups<'a> {
             }
             budget.work.spend(1 + values.len() + grouping.reducers.len(), LOOKUP)?;
             let position = self.position_of(values.iter(), budget)?;
-            let group = &mut self.all[position];
-            for (accumulator, reducer) in group.accumulators.iter_mut().zip(&grouping.reducers) {
+            for (accumulator, reducer) in self.reducers_of(position) {
                 accumulator.merge(reducer, reader, budget)?;
             }
         }
@@ -176,12 +185,14 @@ impl<'a> Groups<'a> {
     /// Appends the number of groups, and then each partial group.
     pub(super) fn write(self, writer: &mut Writer, budget: &mut Budget<'_>) -> Result<()> {
         writer.size(self.all.len());
+        let width = self.grouping.reducers.len();
+        let mut accumulators = self.accumulators.into_iter();
         for group in self.all {
-            budget.work.spend(1 + group.accumulators.len(), LOOKUP)?;
+            budget.work.spend(1 + width, LOOKUP)?;
             for value in &group.values {
                 writer.value(value);
             }
-            for accumulator in &group.accumulators {
+            for accumulator in accumulators.by_ref().take(width) {
                 accumulator.write(writer);
             }
         }
@@ -203,13 +214,21 @@ impl<'a> Groups<'a> {
 
         let mut rows = Vec::with_capacity(self.all.len());
         for group in self.all {
-            budget.work.spend(1 + group.accumulators.len(), LOOKUP)?;
-            let reducers = group.accumulators.into_iter().zip(&self.grouping.reducers);
-            let results = reducers.map(|(accumulator, reducer)| accumulator.finish(reducer));
+            budget.work.spend(1 + self.grouping.reducers.len(), LOOKUP)?;
+            let reducers = self.accumulators[group.first..].iter_mut().zip(&self.grouping.reducers);
+            let results = reducers
+                .map(|(it, reducer)| mem::replace(it, Accumulator::Count(0)).finish(reducer));
             let slots = group.values.into_iter().chain(results).collect();
             rows.push(Row { key: None, source: None, slots });
         }
         Ok(Output { total, rows })
+    }
+
+    /// The accumulators of the group with this index, each with its reducer.
+    #[inline]
+    fn reducers_of(&mut self, group: usize) -> impl Iterator<Item = (&mut Accumulator, &Reducer)> {
+        let reducers = &self.grouping.reducers;
+        self.accumulators[group * reducers.len()..].iter_mut().zip(reducers)
     }
 
     /// Finds or creates the group with these values, and returns its index in `all`.
@@ -265,8 +284,9 @@ impl<'a> Groups<'a> {
         budget.allocate(size_of::<(u64, Group)>() + value_bytes + accumulator_bytes)?;
         self.all.push(Group {
             values: values.iter().map(|value| value.without_negative_zero()).collect(),
-            accumulators: reducers.iter().map(Accumulator::new).collect(),
+            first: self.accumulators.len(),
         });
+        self.accumulators.extend(reducers.iter().map(Accumulator::new));
         self.table.insert_unique(hash, (hash, index), |(hash, _)| *hash);
         Ok(index)
     }
