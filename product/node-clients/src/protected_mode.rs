@@ -87,8 +87,7 @@ impl Clients {
 
     /// Whether protected mode refuses the clients of other machines now.
     pub fn is_protected(&self) -> bool {
-        self.acl.users().default_user().needs_no_password()
-            && self.settings.text(PROTECTED_MODE) == "yes"
+        self.acl.users().default_user().needs_no_password() && self.settings.has_protected_mode()
     }
 
     /// The error for a new client at the address `remote`, if protected mode refuses the client.

@@ -18,7 +18,7 @@ use flotilla_node_base::options::Options;
 pub(crate) use output_limits::OutputLimit;
 
 use output_limits::OutputLimits;
-use table::{MAX_MEMORY, OLD_NAMES, OUTPUT_LIMITS, SETTINGS, Setting};
+use table::{MAX_MEMORY, OLD_NAMES, OUTPUT_LIMITS, PROTECTED_MODE, SETTINGS, Setting};
 
 /// The settings that the start or a client has set on this node.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +27,8 @@ pub struct Settings {
     changed: BTreeMap<&'static str, String>,
     /// The setting `client-output-buffer-limit`, parsed, since each turn needs it.
     output_limits: OutputLimits,
+    /// Whether `protected-mode` is `no`, which each turn needs too.
+    is_unprotected: bool,
 }
 
 /// A setting's name and new value.
@@ -92,6 +94,11 @@ impl Settings {
         self.text(name).parse().expect("an integer setting")
     }
 
+    /// The setting `protected-mode`.
+    pub(crate) fn has_protected_mode(&self) -> bool {
+        !self.is_unprotected
+    }
+
     /// Whether the setting `acl-pubsub-default` gives new users all channels.
     pub(crate) fn grants_all_channels(&self) -> bool {
         self.text("acl-pubsub-default") == "allchannels"
@@ -147,6 +154,7 @@ impl Settings {
         if let Some(text) = self.changed.get(OUTPUT_LIMITS) {
             self.output_limits = self.output_limits.with(text).expect("the text was checked");
         }
+        self.is_unprotected = self.text(PROTECTED_MODE) != "yes";
     }
 
     /// Marks a setting as never set, so that `CONFIG REWRITE` omits it. The setting must have its

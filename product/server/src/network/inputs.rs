@@ -51,16 +51,14 @@ impl Network {
         self.fire_deadlines();
         self.dial_resolved();
         self.deliver_pending(sink);
-        let ready = std::mem::take(&mut self.ready_peers);
-        self.read_all(ready, sink);
+        self.read_all(|network| &mut network.ready_peers, sink);
         if self.is_accepting {
             self.accept_all(sink);
         }
         if self.delegations.has_threads() {
             self.collect_reports(sink);
         }
-        let ready = std::mem::take(&mut self.ready_clients);
-        self.read_all(ready, sink);
+        self.read_all(|network| &mut network.ready_clients, sink);
         self.deliver_pending(sink);
     }
 
@@ -73,11 +71,17 @@ impl Network {
         any
     }
 
-    /// Reads from the connections of a `ready` list. Those with more bytes are queued for the next
+    /// Reads from the connections in a `list` of ready ones. Those with more bytes are queued for the next
     /// turn.
-    fn read_all(&mut self, ready: Vec<usize>, sink: &mut impl FnMut(Event<'_>)) {
+    fn read_all(
+        &mut self,
+        list: impl Fn(&mut Self) -> &mut Vec<usize>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
         let mut buffer = std::mem::take(&mut self.buffer);
-        for at in ready {
+        let count = list(self).len();
+        for position in 0..count {
+            let at = list(self)[position];
             // The list may name a connection that was removed, or delegated to an IO thread.
             if let Some(connection) = self.connections[at].as_mut()
                 && connection.queued
@@ -91,6 +95,7 @@ impl Network {
                 self.queue(at);
             }
         }
+        list(self).drain(..count);
         self.buffer = buffer;
     }
 
