@@ -1,4 +1,4 @@
-# docker build -f deploy/Dockerfile -t localhost/flotilla:0.5.0 .
+# docker build -f deploy/Dockerfile -t localhost/flotilla:0.6.0 .
 FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -2,7 +2,7 @@
 name: flotilla
 
 x-node: &node
-  image: localhost/flotilla:0.5.0
+  image: localhost/flotilla:0.6.0
   pull_policy: never
   command:
     - serve
