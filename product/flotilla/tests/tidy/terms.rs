@@ -7,7 +7,8 @@ use super::{none, packages, root, rust_files, shown, text};
 
 #[test]
 fn a_term_is_defined_once() {
-    let glossary = text(&root().join("docs/glossary.md"));
+    let pages = ["docs/glossary.md", "docs/internals/glossary.md"];
+    let glossary = pages.map(|page| text(&root().join(page))).concat();
     let glossary: BTreeSet<String> = glossary.split("**").skip(1).step_by(2).map(stem).collect();
     let mut wrong = Vec::new();
     for package in packages() {
