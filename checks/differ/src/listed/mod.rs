@@ -166,8 +166,8 @@ pub(crate) fn rules(command: &Command) -> impl Iterator<Item = &'static Rule> {
 pub fn compat_section() -> String {
     let mut section = String::from(
         "## Listed differences of modules\n\n\
-         [The differ](internals/checkers.md#the-differ) compares generated commands with the modules of \
-         Redis Stack 7.4,\nand allows only these differences. \
+         [The differ](internals/checkers.md#the-differ) compares generated commands with the \
+         modules of Redis Stack 7.4,\nand allows only these differences. \
          `UPDATE_COMPAT=1 cargo test -p flotilla-differ` generates this section.\n",
     );
     for Table { title, rules, .. } in TABLES {

@@ -64,7 +64,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "SCAN",
         "A cursor stays valid on every node and after a failover. A key that exists throughout the \
          scan is returned at least once. On the cluster port, this guarantee has \
-         [time limits](internals/cluster-port.md#scans-of-cluster-clients) when slots change their node.",
+         [time limits](internals/cluster-port.md#scans-of-cluster-clients) when slots change \
+         their node.",
     ),
     (
         "Expiration",

@@ -71,8 +71,8 @@ impl Network {
         any
     }
 
-    /// Reads from the connections in a `list` of ready ones. Those with more bytes are queued for the next
-    /// turn.
+    /// Reads from the connections in a `list` of ready ones. Those with more bytes are queued for
+    /// the next turn.
     fn read_all(
         &mut self,
         list: impl Fn(&mut Self) -> &mut Vec<usize>,
