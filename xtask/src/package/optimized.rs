@@ -31,7 +31,7 @@ pub(super) fn build() -> anyhow::Result<PathBuf> {
             bench.args(["--workload", "set,get,mixed,mget,eval"]).args(load.split(' '));
             program::json_of(bench)?;
         }
-        training::train(&nodes, NODES)?;
+        training::train(&nodes)?;
         // A process writes its counts only when it exits by itself.
         nodes.parent().interrupt();
     }

@@ -25,15 +25,16 @@ const PIPELINES: usize = 200;
 const CLIENTS: usize = 12;
 
 /// Sends each load to all nodes, one instance at a time and then in deep pipelines.
-pub(super) fn train(nodes: &Cluster, count: usize) -> anyhow::Result<()> {
-    let loaded = nodes.wire(0).ask(&[b"SCRIPT", b"LOAD", JOB_SCRIPT.as_bytes()])?;
+pub(super) fn train(nodes: &Cluster) -> anyhow::Result<()> {
+    let places = nodes.running();
+    let loaded = nodes.wire(places[0]).ask(&[b"SCRIPT", b"LOAD", JOB_SCRIPT.as_bytes()])?;
     let Value::Bulk(sha1) = loaded else { anyhow::bail!("SCRIPT LOAD answers {loaded:?}") };
     for load in LOADS {
         let load = &load.replace("JOB", str::from_utf8(&sha1)?);
         for depth in [1, 16] {
             thread::scope(|scope| {
-                let start = |client| {
-                    let wire = nodes.wire(client % count);
+                let start = |client: usize| {
+                    let wire = nodes.wire(places[client % places.len()]);
                     scope.spawn(move || send(wire, load, client, depth))
                 };
                 let clients: Vec<_> = (0..CLIENTS).map(start).collect();
