@@ -25,7 +25,6 @@
 
 mod descent;
 mod differences;
-mod extent;
 mod journal;
 mod relocation;
 mod unshared;
@@ -39,7 +38,6 @@ use triomphe::Arc as Shared;
 
 use super::element::{Element, Elements, LONG, Row, long_texts, payloads_len};
 pub(crate) use descent::Descent;
-use extent::Extent;
 use journal::Role;
 pub(crate) use unshared::count_unshared;
 use unshared::unshare;
@@ -183,6 +181,15 @@ fn cut<T: Copy>(items: &mut Vec<T>, at: usize) -> Vec<T> {
     upper
 }
 
+/// The number of sorted `words` below `word`. The loads of the first pass are independent, so the
+/// processor overlaps their cache misses; a binary search would wait for each in turn.
+fn count_below(words: &[u64], word: u64) -> usize {
+    const PER_LINE: usize = CACHE_LINE / size_of::<u64>();
+    let lines = words.as_chunks::<PER_LINE>().0;
+    let passed = PER_LINE * lines.iter().filter(|line| line[PER_LINE - 1] < word).count();
+    passed + words[passed..].iter().take(PER_LINE).filter(|other| **other < word).count()
+}
+
 /// An ordered sequence of entries; see the module's documentation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tree<const WIDTH: usize> {
@@ -285,8 +292,8 @@ impl<const WIDTH: usize> Tree<WIDTH> {
     /// The entry with this sort word and key.
     pub(crate) fn get(&self, word: u64, key: Element<'_>) -> Option<[Element<'_>; WIDTH]> {
         let place = EntryAddress::Key(word, key);
-        let (leaf, extent, _) = self.descend(place, |_| {});
-        let first = extent.count_below(&leaf.words, word);
+        let (leaf, _) = self.descend(place, |_| {});
+        let first = count_below(&leaf.words, word);
         // Sort words are mostly hashes, so the first entry with the word nearly always decides.
         if leaf.words.get(first) != Some(&word) {
             return None;
@@ -295,7 +302,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         if entry[0] == key {
             return Some(entry);
         }
-        let (index, exists) = leaf.find(extent, place);
+        let (index, exists) = leaf.find(place);
         if !exists {
             return None;
         }
@@ -305,16 +312,15 @@ impl<const WIDTH: usize> Tree<WIDTH> {
     /// The number of entries before `place`, and whether an entry exists there.
     pub(crate) fn rank(&self, place: EntryAddress<'_>) -> (usize, bool) {
         let mut rank = 0;
-        let pass = |passed: &[usize]| rank += passed.iter().sum::<usize>();
-        let (leaf, extent, place) = self.descend(place, pass);
-        let (index, exists) = leaf.find(extent, place);
+        let (leaf, place) = self.descend(place, |passed| rank += passed.iter().sum::<usize>());
+        let (index, exists) = leaf.find(place);
         (rank + index, exists)
     }
 
     /// The leaf that holds the entry at a position, and the entry's index in that leaf.
     pub(super) fn leaf_at(&self, position: usize) -> (&Leaf<WIDTH>, usize) {
-        let (leaf, extent, place) = self.descend(EntryAddress::At(position), |_| {});
-        (leaf, leaf.find(extent, place).0)
+        let (leaf, place) = self.descend(EntryAddress::At(position), |_| {});
+        (leaf, leaf.find(place).0)
     }
 
     /// Edits the leaf that covers `place`. `change` receives the leaf, the entry's index in the
@@ -329,8 +335,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         change: impl FnOnce(&mut Leaf<WIDTH>, usize, bool) -> (isize, R),
     ) -> R {
         let journal = self.journal();
-        let extent = Extent::whole(self.len);
-        let changed = edit(&mut self.root, extent, place, |leaf, at, exists| match &journal {
+        let changed = edit(&mut self.root, self.len, place, |leaf, at, exists| match &journal {
             None => change(leaf, at, exists),
             Some(journal) => journal::record(journal, place, (leaf, at, exists), change),
         });
@@ -409,21 +414,22 @@ impl<const WIDTH: usize> Tree<WIDTH> {
         free_leaf(&mut self.root)
     }
 
-    /// The leaf that covers `place`, its extent, and `place` relative to that leaf. `pass` gets the
-    /// entry counts of the children to the left of the path.
+    /// The leaf that covers `place`, and `place` relative to that leaf. `pass` gets the entry
+    /// counts of the children to the left of the path.
     fn descend<'a>(
         &self,
         mut place: EntryAddress<'a>,
         mut pass: impl FnMut(&[usize]),
-    ) -> (&Leaf<WIDTH>, Extent, EntryAddress<'a>) {
+    ) -> (&Leaf<WIDTH>, EntryAddress<'a>) {
         let mut node = &*self.root;
-        let mut extent = Extent::whole(self.len);
+        // The number of entries under `node`.
+        let mut len = self.len;
         loop {
             match node {
-                Node::Leaf(leaf) => return (leaf, extent, place),
+                Node::Leaf(leaf) => return (leaf, place),
                 Node::Inner(inner) => {
-                    let number = inner.choose(extent, &mut place);
-                    extent = extent.of_child(inner, number);
+                    let number = inner.choose(len, &mut place);
+                    len = inner.lens[number];
                     pass(&inner.lens[..number]);
                     node = &inner.children[number].node;
                 }
@@ -501,12 +507,12 @@ impl<const WIDTH: usize> Leaf<WIDTH> {
     }
 
     /// The index of `place` in this leaf, and whether an entry exists there.
-    fn find(&self, extent: Extent, place: EntryAddress<'_>) -> (usize, bool) {
+    fn find(&self, place: EntryAddress<'_>) -> (usize, bool) {
         let (word, key) = match place {
             EntryAddress::At(index) => return (index, index < self.len()),
             EntryAddress::Key(word, key) => (word, key),
         };
-        let mut low = extent.count_below(&self.words, word);
+        let mut low = count_below(&self.words, word);
         // Scores are often equal, hashes seldom.
         let mut high = low + self.words[low..].iter().take_while(|&&other| other == word).count();
         while low < high {
@@ -541,13 +547,14 @@ impl Leaf<1> {
 }
 
 impl<const WIDTH: usize> Inner<WIDTH> {
-    /// The index of the child that covers `place`; makes `place` relative to that child.
-    fn choose(&self, extent: Extent, place: &mut EntryAddress<'_>) -> usize {
+    /// The index of the child that covers `place`; makes `place` relative to that child. `len` is
+    /// the number of entries under this node.
+    fn choose(&self, len: usize, place: &mut EntryAddress<'_>) -> usize {
         match place {
             EntryAddress::At(position) => {
                 let last = self.lens.len() - 1;
                 // Lists and streams change at their ends.
-                if let Some(within) = position.checked_sub(extent.len - self.lens[last]) {
+                if let Some(within) = position.checked_sub(len - self.lens[last]) {
                     *position = within;
                     return last;
                 }
@@ -562,7 +569,7 @@ impl<const WIDTH: usize> Inner<WIDTH> {
                 // The child is the last one whose separator is not above the target. Among
                 // separators with the target's word, the keys decide.
                 let separators = &self.words[1..];
-                let low = extent.count_below(separators, *word);
+                let low = count_below(separators, *word);
                 let equal = separators[low..].iter().take_while(|other| **other == *word).count();
                 let is_reached = |child: &Child<WIDTH>| {
                     child.key.as_ref().is_none_or(|separator| separator.element() <= *key)
@@ -640,11 +647,11 @@ impl<const WIDTH: usize> Node<WIDTH> {
     }
 }
 
-/// Edits the subtree under `node`, and splits or merges its children. The caller must split `node`
-/// itself if it has become overfull.
+/// Edits the subtree under `node`, which has `len` entries, and splits or merges its children. The
+/// caller must split `node` itself if it has become overfull.
 fn edit<const WIDTH: usize, R>(
     node: &mut Shared<Node<WIDTH>>,
-    extent: Extent,
+    len: usize,
     mut place: EntryAddress<'_>,
     change: impl FnOnce(&mut Leaf<WIDTH>, usize, bool) -> (isize, R),
 ) -> Changed<R> {
@@ -653,16 +660,15 @@ fn edit<const WIDTH: usize, R>(
             if matches!(place, EntryAddress::Key(..)) {
                 leaf.row.prefetch();
             }
-            let (at, exists) = leaf.find(extent, place);
+            let (at, exists) = leaf.find(place);
             let (grown, result) = change(leaf, at, exists);
             // After several additions, the last one counts as the edited entry.
             Changed { grown, at: at + grown.max(1) as usize - 1, result }
         }
         Node::Inner(inner) => {
-            let mut at = inner.choose(extent, &mut place);
-            let extent = extent.of_child(inner, at);
+            let mut at = inner.choose(len, &mut place);
             let child = &mut inner.children[at].node;
-            let changed = edit(child, extent, place, change);
+            let changed = edit(child, inner.lens[at], place, change);
             inner.lens[at] = inner.lens[at].wrapping_add_signed(changed.grown);
             if child.fill() > FULL {
                 let upper = split(child, changed.at);

@@ -1,19 +1,17 @@
 //! Descends many trees at once, to load the paths of upcoming lookups (`values/prefetch.rs`).
 
-use super::extent::{Extent, WORDS_PER_LINE};
-use super::{CACHE_LINE, Node, Tree};
+use super::{CACHE_LINE, Node, Tree, count_below};
 use crate::values::prefetch::read;
 
 /// The way to a sort word, as far as it is known.
 pub(crate) struct Descent<'a, const WIDTH: usize> {
     node: &'a Node<WIDTH>,
-    extent: Extent,
     word: u64,
 }
 
 impl<'a, const WIDTH: usize> Descent<'a, WIDTH> {
     pub(crate) fn new(tree: &'a Tree<WIDTH>, word: u64) -> Self {
-        Self { node: &tree.root, extent: Extent::whole(tree.len), word }
+        Self { node: &tree.root, word }
     }
 
     /// Takes all descents to their entries. No load of a pass depends on another load of that pass.
@@ -34,11 +32,10 @@ impl<'a, const WIDTH: usize> Descent<'a, WIDTH> {
 
     fn read_words(&self) -> u64 {
         let words = match self.node {
-            Node::Leaf(leaf) => &leaf.words[..],
-            Node::Inner(inner) => &inner.words[1..],
+            Node::Leaf(leaf) => &leaf.words,
+            Node::Inner(inner) => &inner.words,
         };
-        let words = &words[self.extent.near(words.len(), self.word)];
-        let lines = words.iter().step_by(WORDS_PER_LINE);
+        let lines = words.iter().step_by(CACHE_LINE / size_of::<u64>());
         lines.chain(words.last()).fold(0, |all, word| all ^ word)
     }
 
@@ -46,13 +43,13 @@ impl<'a, const WIDTH: usize> Descent<'a, WIDTH> {
     fn step(&mut self) -> bool {
         match self.node {
             Node::Inner(inner) => {
-                let number = self.extent.count_below(&inner.words[1..], self.word);
-                self.extent = self.extent.of_child(inner, number);
+                let number = count_below(&inner.words[1..], self.word);
+                read([inner.lens[number]].into_iter());
                 self.node = &inner.children[number].node;
                 true
             }
             Node::Leaf(leaf) => {
-                let at = self.extent.count_below(&leaf.words, self.word);
+                let at = count_below(&leaf.words, self.word);
                 let row = &leaf.row;
                 // The exact offset would have to wait for the codes.
                 let offset = row.payloads.len() * at / leaf.words.len().max(1);
