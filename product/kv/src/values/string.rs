@@ -317,6 +317,28 @@ mod tests {
     }
 
     #[test]
+    fn write_within_pieces_spares_a_clone_and_keeps_the_digest() {
+        // Short pieces lie in their leaf, and long ones are shared with the clone.
+        for piece_bytes in [3, 1_000] {
+            let cut = |text: &[u8]| {
+                loaded(&text.chunks(piece_bytes).collect::<Vec<_>>()).expect("the sizes are equal")
+            };
+            let before = vec![b'a'; 3 * piece_bytes];
+            for offset in [0, piece_bytes - 1, before.len() - 2] {
+                let mut string = cut(&before);
+                let clone = string.clone();
+                string.write(offset, b"xy");
+
+                let mut after = before.clone();
+                after[offset..][..2].copy_from_slice(b"xy");
+                assert!(StringView::Pieces(&string).equals(&after));
+                assert_eq!(string.sums().digest, cut(&after).sums().digest);
+                assert!(StringView::Pieces(&clone).equals(&before));
+            }
+        }
+    }
+
+    #[test]
     fn digest_depends_on_the_order_of_pieces() {
         let digest = |pieces| loaded(pieces).expect("the sizes are equal").sums().digest;
         assert_ne!(digest(&[b"abc", b"def"]), digest(&[b"def", b"abc"]));
