@@ -70,8 +70,8 @@ pub(crate) struct Groups<'a> {
 struct Group {
     /// A single key lies inline, which spares each lookup and each comparison a cache miss.
     values: SmallVec<Value, 1>,
-    /// The index of the group's first accumulator, which stays right when `all` is sorted.
-    first: usize,
+    /// The group's index in `all` before any sort, by which [`Groups::reducers_of`] finds it.
+    index: usize,
 }
 
 /// One value for each key of a grouping.
@@ -183,16 +183,14 @@ impl<'a> Groups<'a> {
     }
 
     /// Appends the number of groups, and then each partial group.
-    pub(super) fn write(self, writer: &mut Writer, budget: &mut Budget<'_>) -> Result<()> {
+    pub(super) fn write(mut self, writer: &mut Writer, budget: &mut Budget<'_>) -> Result<()> {
         writer.size(self.all.len());
-        let width = self.grouping.reducers.len();
-        let mut accumulators = self.accumulators.into_iter();
-        for group in self.all {
-            budget.work.spend(1 + width, LOOKUP)?;
+        for group in mem::take(&mut self.all) {
+            budget.work.spend(1 + self.grouping.reducers.len(), LOOKUP)?;
             for value in &group.values {
                 writer.value(value);
             }
-            for accumulator in accumulators.by_ref().take(width) {
+            for (accumulator, _) in self.take_reducers_of(group.index) {
                 accumulator.write(writer);
             }
         }
@@ -213,11 +211,10 @@ impl<'a> Groups<'a> {
         self.all.sort_unstable_by(by_values);
 
         let mut rows = Vec::with_capacity(self.all.len());
-        for group in self.all {
+        for group in mem::take(&mut self.all) {
             budget.work.spend(1 + self.grouping.reducers.len(), LOOKUP)?;
-            let reducers = self.accumulators[group.first..].iter_mut().zip(&self.grouping.reducers);
-            let results = reducers
-                .map(|(it, reducer)| mem::replace(it, Accumulator::Count(0)).finish(reducer));
+            let results =
+                self.take_reducers_of(group.index).map(|(it, reducer)| it.finish(reducer));
             let slots = group.values.into_iter().chain(results).collect();
             rows.push(Row { key: None, source: None, slots });
         }
@@ -229,6 +226,12 @@ impl<'a> Groups<'a> {
     fn reducers_of(&mut self, group: usize) -> impl Iterator<Item = (&mut Accumulator, &Reducer)> {
         let reducers = &self.grouping.reducers;
         self.accumulators[group * reducers.len()..].iter_mut().zip(reducers)
+    }
+
+    /// Like [`Self::reducers_of`], for a group that gets no further row.
+    fn take_reducers_of(&mut self, group: usize) -> impl Iterator<Item = (Accumulator, &Reducer)> {
+        let take = |it| mem::replace(it, Accumulator::Count(0));
+        self.reducers_of(group).map(move |(it, reducer)| (take(it), reducer))
     }
 
     /// Finds or creates the group with these values, and returns its index in `all`.
@@ -284,7 +287,7 @@ impl<'a> Groups<'a> {
         budget.allocate(size_of::<(u64, Group)>() + value_bytes + accumulator_bytes)?;
         self.all.push(Group {
             values: values.iter().map(|value| value.without_negative_zero()).collect(),
-            first: self.accumulators.len(),
+            index,
         });
         self.accumulators.extend(reducers.iter().map(Accumulator::new));
         self.table.insert_unique(hash, (hash, index), |(hash, _)| *hash);
