@@ -72,6 +72,7 @@ impl BufferPool {
     }
 
     /// Returns a buffer to the pool after its bytes were sent.
+    #[inline]
     pub fn put_bytes(&mut self, mut bytes: Vec<u8>) {
         bytes.clear();
         match bytes.capacity() {

@@ -282,7 +282,7 @@ impl Arena {
         &self.chunks[number][start..]
     }
 
-    #[inline]
+    #[inline(always)]
     fn rest_mut(&mut self, offset: u32) -> &mut [u8] {
         let (number, start) = split_offset(offset);
         &mut self.chunks[number][start..]

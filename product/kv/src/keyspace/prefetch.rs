@@ -38,14 +38,14 @@ impl Keyspace {
         let mut tables = [None; LOOKED_AT];
         let mut hashes = [0; LOOKED_AT];
         let mut commands = [None; LOOKED_AT];
-        let mut changed = [None; LOOKED_AT];
+        let mut writes = [false; LOOKED_AT];
         let mut count = 0;
         for Upcoming { slot, key, command, may_write } in lookups.take(LOOKED_AT) {
             if let Some(key) = key {
                 tables[count] = self.slots.get(Slot(slot).into());
                 hashes[count] = self.hasher.hash(key);
                 commands[count] = command;
-                changed[count] = tables[count].filter(|_| may_write);
+                writes[count] = may_write;
             }
             count += 1;
         }
@@ -71,7 +71,11 @@ impl Keyspace {
         let items = items[..count].iter().flatten();
         read(items.map(|item| item[0] ^ item.get(CACHE_LINE).unwrap_or(&0)));
         if self.totals.expiring > 0 {
-            let earliest = changed[..count].iter().flatten().filter_map(|it| it.earliest_expiry());
+            // A plain `SET` of a key without an expiry leaves the expiry index alone.
+            let consults =
+                |at: &usize| writes[*at] && commands[*at].and_then(Args::plain_set).is_none();
+            let earliest =
+                (0..count).filter(consults).filter_map(|at| tables[at]?.earliest_expiry());
             read(earliest.map(|(due_ms, _)| due_ms));
         }
         members.prefetch();
@@ -101,10 +105,10 @@ impl<'a> Upcoming<'a> {
         Self { slot, key: command.first(), command: Some(command), may_write: false }
     }
 
-    /// The same lookup for a write that may consult the expiry index.
+    /// The same lookup for a write, which may consult the expiry index.
     #[inline]
-    pub(crate) fn writing(self, may_write: bool) -> Self {
-        Self { may_write, ..self }
+    pub(crate) fn writing(self) -> Self {
+        Self { may_write: true, ..self }
     }
 }
 

@@ -355,10 +355,9 @@ pub(super) fn lookup_of(ChunkCommand { slot, args, .. }: ChunkCommand<'_>) -> Up
     if slot == WHOLE_SHARD
         && let Some(key) = first_declared_key(args)
     {
-        return Upcoming::key(key, slot_of(key)).writing(true);
+        return Upcoming::key(key, slot_of(key)).writing();
     }
-    // A plain `SET` of a key without an expiry leaves the expiry index alone.
-    Upcoming::read(slot, args).writing(args.plain_set().is_none())
+    Upcoming::read(slot, args).writing()
 }
 
 #[inline(never)]

@@ -50,6 +50,7 @@ pub enum Next {
 
 impl Client {
     /// Buffers received bytes. After a protocol error or `QUIT` they are dropped.
+    #[inline]
     pub fn feed(&mut self, bytes: &[u8], now: Now) {
         self.last_input_at = now.time;
         self.received_bytes += bytes.len() as u64;
@@ -171,6 +172,7 @@ impl Client {
 
     /// Takes the current command's arguments, and keeps `memory` as the buffer for the next
     /// request.
+    #[inline(always)]
     pub(crate) fn take_args(&mut self, memory: ArgsBuf) -> ArgsBuf {
         let mut args = std::mem::replace(&mut self.args, memory);
         // The arguments wait in a request queue, where spare capacity would be wasted.

@@ -25,6 +25,7 @@ pub(super) struct ReadyQueue {
 
 impl ReadyQueue {
     /// Queues a connection for the next pass.
+    #[inline]
     pub(super) fn insert(&mut self, conn: ConnId) {
         match self.waiting.last() {
             Some(last) if *last == conn => return,

@@ -440,10 +440,13 @@ impl Replies {
     }
 
     /// Removes the answered front reply slot, and moves the replies behind it to the ready bytes.
+    #[inline(always)]
     fn advance_front(&mut self) {
         self.places.pop_front();
         self.first += 1;
-        self.release_held();
+        if !self.places.is_empty() {
+            self.release_held();
+        }
     }
 
     /// Moves the replies at the front of the queue to the ready bytes, up to the first missing one.

@@ -134,6 +134,7 @@ impl Client {
     }
 
     /// Reserves a reply slot for the current command; pass it to [`Client::fill`].
+    #[inline(always)]
     pub fn defer(&mut self) -> u64 {
         let encoding = self.next_encoding();
         self.replies.defer(encoding, self.timed_command())

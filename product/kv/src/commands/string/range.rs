@@ -143,7 +143,7 @@ const COPIED_BYTES: usize = 1 << 20;
 /// Estimates the bytes that a command may generate beyond its payload, such as the zeros of
 /// `SETRANGE`. The result is at most [`MAX_VALUE_BYTES`]. If the shard `is_metered`, an offset
 /// counts as nothing: most far offsets lie within their string, and the meter knows which.
-#[inline]
+#[inline(always)]
 pub fn padding(args: Args<'_>, is_metered: bool) -> usize {
     // This spares `SET` and `GET` the lookup. No command with padding has such a short name.
     let spec = args.name().filter(|name| name.len() > 3).and_then(find);

@@ -228,6 +228,9 @@ impl Timing {
     ) {
         self.end_group();
         self.spikes.note_turn(now, micros);
+        if self.groups.is_empty() {
+            return;
+        }
         let end = now.time + micros;
         let mut groups = std::mem::take(&mut self.groups);
         let replies: u64 = groups.iter().map(|group| group.count).sum();
