@@ -23,6 +23,9 @@ const EDITED: f64 = 0.135_335_283_236_612_7;
 /// The work of a bisection, in visits of a suggestion or of a block.
 const SEEK_WORK: usize = 32;
 
+/// The work of opening a block, whose bytes are seldom in a cache.
+const BLOCK_WORK: usize = 16;
+
 /// The work of a change of the best completions.
 const RANKING_WORK: usize = 8;
 
@@ -160,6 +163,7 @@ impl<'a> Search<'a, '_> {
             if !self.is_among_best(weighted(highest, factor).max(0.0)) {
                 continue;
             }
+            self.work += BLOCK_WORK;
             for suggestion in dictionary.block(position) {
                 self.work += 1;
                 let begins_with = |prefix| order_to_prefix(suggestion.text, prefix).is_eq();
