@@ -4,7 +4,7 @@ import { createCluster } from "redis";
 
 const shop = "#!lua name=shop\nredis.register_function('price', function() return 1 end)";
 const cluster = await createCluster({ rootNodes: [{ url: process.env.NODES.split(" ")[0] }] }).connect();
-assert.ok(cluster.masters.length + cluster.replicas.length > 1);
+assert.ok(cluster.masters.length > 1);
 
 await cluster.functionFlush();
 // Another node may be the quickest in each round.

@@ -10,7 +10,7 @@ ALL = {"target_nodes": RedisCluster.ALL_NODES}
 PRIMARIES = {"target_nodes": RedisCluster.PRIMARIES}
 
 cluster = RedisCluster.from_url(os.environ["NODES"].split()[0])
-assert len(cluster.get_nodes()) > 1
+assert len(cluster.get_primaries()) > 1
 
 
 def refusal(call, *arguments):

@@ -28,6 +28,15 @@ class Policy:
     response: str | None = None
 
 
+# Valkey lacks these commands. Redis 8.8 gives them these tips.
+POLICIES_OF_REDIS_8 = {
+    "HOTKEYS GET": Policy("special", "special"),
+    "HOTKEYS RESET": Policy("special"),
+    "HOTKEYS START": Policy("special"),
+    "HOTKEYS STOP": Policy("special"),
+}
+
+
 @dataclass(frozen=True)
 class Step:
     name: str

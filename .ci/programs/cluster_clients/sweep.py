@@ -22,6 +22,7 @@ from steps import (
     KEY_WRITES,
     KEYS,
     LIBRARY,
+    POLICIES_OF_REDIS_8,
     READS,
     STEPS,
     WRITE,
@@ -232,8 +233,9 @@ def main() -> None:
             with closing(Flotilla(directory / f"{nodes}-{shards}", options.flotilla, options.port)) as cluster:
                 cluster.start(nodes, shards)
                 own = policies_in(ask(cluster.seed, "COMMAND"))
-                for name in sorted({*own, *policies}):
-                    sweep.compare(f"the policies of {name}", own.get(name), policies.get(name))
+                expected = policies | POLICIES_OF_REDIS_8
+                for name in sorted({*own, *expected}):
+                    sweep.compare(f"the policies of {name}", own.get(name), expected.get(name))
                 sweep_states(sweep, cluster, nodes, shards)
     if sweep.failures:
         sys.exit(f"{sweep.failures} results differ from Valkey Cluster's")
