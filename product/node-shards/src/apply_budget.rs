@@ -15,8 +15,8 @@ use crate::replicas::Replicas;
 use crate::replies::Replies;
 
 /// The bytes of entries applied per turn as they are committed. The same amount again is applied
-/// from the backlog of earlier turns.
-pub(super) const APPLIED_PER_TURN: usize = 1 << 20;
+/// from the backlog of earlier turns. Short writes to large collections take 30 ns for each byte.
+pub(super) const APPLIED_PER_TURN: usize = 256 << 10;
 
 /// The rest of a turn's budget, and the order of the backlog.
 #[derive(Debug)]

@@ -31,13 +31,12 @@ mod relocation;
 mod unshared;
 
 use std::cmp::Ordering;
-use std::ops::Range;
 use std::sync::Arc;
 
 // Without weak references, the check before a change is a load instead of a locked instruction.
 use triomphe::Arc as Shared;
 
-use super::element::{Element, Elements, Row};
+use super::element::{Element, Elements};
 pub(crate) use descent::Descent;
 use journal::Role;
 pub(super) use owned_row::gap;
