@@ -302,7 +302,7 @@ fn check_no_restart(world: &World, boots: u64) -> Result<(), String> {
 }
 
 /// The commands that show that the cluster takes writes, and delete these keys.
-fn cleanup(keys: &BTreeSet<Key>) -> Vec<Words> {
+pub(super) fn cleanup(keys: &BTreeSet<Key>) -> Vec<Words> {
     let mut pipeline = vec![words(&["SET", "probe", "1"]), words(&["DEL", "probe"])];
     let mut selected = 0;
     for (database, key) in keys {

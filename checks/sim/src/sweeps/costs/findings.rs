@@ -6,6 +6,10 @@ use super::meter::{Cost, Meter};
 pub(super) const LIMIT_BYTES: i64 = 32 << 20;
 /// The margin that the manual gives to a small limit.
 const MARGIN_BYTES: i64 = 64 << 20;
+/// The memory that may go unexplained, such as that of interpreters.
+pub(super) const SLACK_BYTES: i64 = 4 << 20;
+/// The count leaves out the heads of the slots' tables, which the node measures as overhead.
+const SLOT_HEADS_BYTES: i64 = 4 << 20;
 /// The promised time of a turn.
 const TURN_NANOS_MAX: u64 = 50_000_000;
 /// A transaction's turn may take this much longer for each byte of its replies. The replies of one
@@ -23,6 +27,8 @@ pub(super) enum Rule {
     Turn,
     /// The counted work explains the time of each turn and job.
     Work,
+    /// A command's time grows with the scene only if it does in Redis.
+    Growth,
     /// The node's count explains its memory, the peak stays in the margin, and memory returns.
     Memory,
     /// A start takes at most twice the load of the data, and a fixed time.
@@ -34,7 +40,7 @@ pub(super) type Breach = (Rule, String);
 
 /// The bounds on CPU times, which stretch with the time of a reference work at that moment.
 impl Meter {
-    fn exceeds(self, nanos: u64, bound: u64) -> bool {
+    pub(super) fn exceeds(self, nanos: u64, bound: u64) -> bool {
         nanos > bound && nanos as f64 / bound as f64 > self.slowness()
     }
 
@@ -80,6 +86,19 @@ pub(super) fn check_peak(what: &str, cost: &Cost) -> Option<Breach> {
     (cost.peak_bytes > LIMIT_BYTES + MARGIN_BYTES).then_some((Rule::Memory, text))
 }
 
+/// Checks that the node's own count explains the memory of its data.
+pub(super) fn check_count(data_bytes: i64, counted_bytes: i64) -> Option<Breach> {
+    let explained = counted_bytes * 3 / 2 + SLOT_HEADS_BYTES + SLACK_BYTES;
+    let text = format!("{} count as {}", mebibytes(data_bytes), mebibytes(counted_bytes));
+    (data_bytes > explained).then_some((Rule::Memory, text))
+}
+
+/// Checks that deleted data has returned its memory.
+pub(super) fn check_return(data_bytes: i64, left_bytes: i64) -> Option<Breach> {
+    let text = format!("{} of {} stay", mebibytes(left_bytes), mebibytes(data_bytes));
+    (left_bytes > data_bytes / 4 + SLACK_BYTES).then_some((Rule::Memory, text))
+}
+
 /// The findings of one part.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
@@ -119,7 +138,7 @@ impl Findings {
     }
 }
 
-fn millis(nanos: u64) -> String {
+pub(super) fn millis(nanos: u64) -> String {
     format!("{:.2} ms", nanos as f64 / 1e6)
 }
 

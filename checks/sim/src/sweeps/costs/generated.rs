@@ -16,7 +16,9 @@ use std::fmt;
 
 use flotilla_kv::command::{Family, Route, Spec};
 
-use super::findings::{Breach, Findings, LIMIT_BYTES, Rule, check_peak, mebibytes};
+use super::findings::{
+    Breach, Findings, LIMIT_BYTES, check_count, check_peak, check_return, mebibytes,
+};
 use super::meter::Meter;
 use super::requests::{Manner, line, series, shown};
 use super::rig::Rig;
@@ -35,10 +37,6 @@ const BUILT_BYTES: usize = 256 << 10;
 const ELEMENTS_MAX: usize = 50_000;
 /// The fields of a stream's entry.
 const FIELDS_MAX: usize = 16;
-/// The memory that may go unexplained, such as that of interpreters.
-const SLACK_BYTES: i64 = 4 << 20;
-/// The count leaves out the heads of the slots' tables, which the node measures as overhead.
-const SLOT_HEADS_BYTES: i64 = 4 << 20;
 
 /// The families whose commands work on a type of value, apart from those of modules.
 const CORE_TYPES: [Family; 10] = [
@@ -134,11 +132,7 @@ impl Case {
         // A node counts and shrinks its buffers only when it measures its memory.
         breaches.extend(during("the rest", meter.steps(&rig.wait(SECOND / 5)?)));
         let value_bytes = rig.data_bytes() - blank_bytes;
-        let counted_bytes = rig.counted_bytes();
-        if value_bytes > counted_bytes * 3 / 2 + SLOT_HEADS_BYTES + SLACK_BYTES {
-            let text = format!("{} count as {}", mebibytes(value_bytes), mebibytes(counted_bytes));
-            breaches.push((Rule::Memory, text));
-        }
+        breaches.extend(check_count(value_bytes, rig.counted_bytes()));
 
         breaches.extend(self.check_requests(&mut rig, meter)?);
         let start = rig.restart()?;
@@ -151,11 +145,7 @@ impl Case {
         }
         breaches.extend(during("the deletion", meter.steps(&deleted.cost)));
         breaches.extend(during("the freeing", meter.steps(&rig.wait(5 * SECOND)?)));
-        let left_bytes = rig.data_bytes() - blank_bytes;
-        if left_bytes > value_bytes / 4 + SLACK_BYTES {
-            let text = format!("{} of {} stay", mebibytes(left_bytes), mebibytes(value_bytes));
-            breaches.push((Rule::Memory, text));
-        }
+        breaches.extend(check_return(value_bytes, rig.data_bytes() - blank_bytes));
         Ok(breaches)
     }
 

@@ -9,11 +9,14 @@
 //! | file | job |
 //! |---|---|
 //! | `generated.rs` | sends generated requests to a large value in a node with little memory |
+//! | `scenes.rs` | states in which one thing is large, and the commands that may grow with it |
+//! | `commands.rs` | sends each command to a scene at two sizes; restarts; deletes the scene |
 //! | `floods.rs` | asks for more memory than the limit; leaves a log that is slow to replay |
 //! | `findings.rs` | the rules, and their bounds on time |
 //! | `requests.rs` | pipelines, transactions and scripts |
 //! | `rig.rs`, `disk.rs`, `meter.rs` | the node's driver, its disk, and its account |
 
+mod commands;
 mod disk;
 mod findings;
 mod floods;
@@ -21,10 +24,12 @@ mod generated;
 mod meter;
 mod requests;
 mod rig;
+mod scenes;
 
 use std::ops::Range;
 
 use super::Sweep;
+use commands::Scale;
 
 pub use meter::Meter;
 
@@ -46,17 +51,29 @@ impl Sweep {
         let floods = floods::OF_MEMORY.iter().map(|flood| {
             Self::new(format!("costs/memory/{}", flood.name), move || flood.check_memory(meter))
         });
-        floods.chain(generated_sweeps("costs", ROUNDS, meter)).collect()
+        let scenes = scene_sweeps("costs", Scale::DEFAULT, meter);
+        floods.chain(scenes).chain(generated_sweeps("costs", ROUNDS, meter)).collect()
     }
 
-    /// Further generated requests, and starts after long histories.
+    /// Further generated requests, the largest scenes, and starts after long histories.
     pub fn largest_costs(meter: Meter) -> Vec<Self> {
         let floods = floods::OF_WORK.iter().map(|flood| {
             let name = format!("largest/costs/start/{}", flood.name);
             Self::new(name, move || flood.check_start(meter))
         });
-        floods.chain(generated_sweeps("largest/costs", LARGEST_ROUNDS, meter)).collect()
+        let scenes = scene_sweeps("largest/costs", Scale::LARGEST, meter);
+        floods
+            .chain(scenes)
+            .chain(generated_sweeps("largest/costs", LARGEST_ROUNDS, meter))
+            .collect()
     }
+}
+
+fn scene_sweeps(prefix: &str, scale: Scale, meter: Meter) -> impl Iterator<Item = Sweep> {
+    scenes::SCENES.iter().map(move |scene| {
+        let name = format!("{prefix}/scene/{}", scene.name);
+        Sweep::new(name, move || commands::run(scene, scale, meter))
+    })
 }
 
 /// A part for each case, so that a filter can repeat a finding.

@@ -37,9 +37,9 @@ impl Manner {
     }
 }
 
-/// Splits a request at its spaces. A `~` stands for a space within a word.
+/// Splits a request at its spaces. A `~` stands for a space within a word, and `≈` for `=~`.
 pub(super) fn line(text: &str) -> Words {
-    text.split(' ').map(|word| word.replace('~', " ").into()).collect()
+    text.split(' ').map(|word| word.replace('~', " ").replace('≈', "=~").into()).collect()
 }
 
 /// One request for each number below `count`, which replaces each `#`.

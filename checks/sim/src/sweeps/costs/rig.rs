@@ -154,13 +154,18 @@ impl Rig {
         Ok(Outcome { cost: self.account.take_cost(), ..std::mem::take(&mut self.outcome) })
     }
 
-    /// Sends a pipeline on a new connection, and hangs up after the replies. The cost includes the
-    /// work that the node does right after the replies.
-    pub(super) fn ask(&mut self, pipeline: &[Words]) -> Result<Outcome, String> {
+    /// Sends a pipeline on a new connection, which stays open. The cost includes the work that the
+    /// node does right after the replies.
+    pub(super) fn ask_and_stay(&mut self, pipeline: &[Words]) -> Result<Outcome, String> {
         self.outcome = Outcome::default();
         self.accept();
         self.account.take_cost();
-        let outcome = self.await_replies(&encoded(pipeline))?;
+        self.await_replies(&encoded(pipeline))
+    }
+
+    /// The same, and then the client hangs up.
+    pub(super) fn ask(&mut self, pipeline: &[Words]) -> Result<Outcome, String> {
+        let outcome = self.ask_and_stay(pipeline)?;
         self.events.push(Event::Closed { conn: self.client });
         self.settle()?;
         Ok(outcome)
