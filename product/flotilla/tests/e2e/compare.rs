@@ -319,6 +319,26 @@ fn streams_go_to_redis_8_and_come_back() {
     exchange_dumps(Both::with_redis_8(), "X", 130);
 }
 
+/// The simulator's model relies on this.
+#[test]
+#[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
+fn releases_and_producers_of_a_stream_break_no_watch_as_in_redis_8() {
+    let mut both = Both::with_redis_8();
+    for server in [&mut both.reference, &mut both.ours] {
+        for command in ["XADD s 1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"] {
+            server.say(command);
+        }
+        for (command, reply) in [
+            ("XNACK s g FAIL IDS 1 1-0", "1"),
+            ("XCFGSET s IDMP-MAXSIZE 7", "OK"),
+            ("XIDMPRECORD s producer message 1-0", "OK"),
+        ] {
+            let replies = ["WATCH s", command, "MULTI", "PING", "EXEC"].map(|it| server.say(it));
+            assert_eq!(replies, ["OK", reply, "OK", "QUEUED", "PONG"], "{command}");
+        }
+    }
+}
+
 /// Runs the commands of a theme on both servers, and restores each one's values on the other.
 fn exchange_dumps(both: Both, theme: &str, rounds: usize) {
     let Both { mut reference, mut ours, version, _nodes, _redis } = both;
