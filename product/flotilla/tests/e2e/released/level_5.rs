@@ -1,63 +1,28 @@
 //! The stored formats that begin at feature level 5, as `tests/fixtures/README.md` describes them.
 
-use std::path::Path;
-
-use super::unpack;
-use crate::backup::{from_data, restore, succeeded};
+use super::one_node::OneNode;
 use crate::sharding::verb;
-use crate::support::{Cluster, Network, Process, Wire, client, connect, flotilla, wait_for};
+use crate::support::{Wire, client};
 
-const FIXTURE: &str = "data-of-level-5.tar.xz";
-/// The port to which the fixture's node is bound.
-const PORT: u16 = 5981;
+const FIXTURE: OneNode = OneNode { file: "data-of-level-5.tar.xz", port: 5981, assert_contents };
 const KEYS: usize = 17;
 
 #[test]
 #[ignore = "needs root, ip, tar and xz"]
 fn data_of_level_5_opens_in_namespaces() {
-    let data = unpack(FIXTURE);
-    let network = Network::new("one-node-5");
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            network.enter();
-            let _node = start_node(data.path());
-            assert_contents(PORT);
-            assert!(verb(PORT, "set").starts_with("shards: 2\n"));
-        });
-    });
+    FIXTURE.open("one-node-5");
 }
 
 #[test]
 #[ignore = "needs tar and xz"]
 fn a_backup_of_level_5_is_restored() {
-    let data = unpack(FIXTURE);
-    restore_and_check(&data.path().join("backup"));
+    FIXTURE.restore("backup");
 }
 
 #[test]
 #[ignore = "needs tar and xz"]
 fn data_of_level_5_gives_a_backup() {
-    let data = unpack(FIXTURE);
-    let backup = data.path().join("from-data");
-    succeeded(from_data(&[data.path().join("n1")], &backup));
-    restore_and_check(&backup);
-}
-
-/// Starts the fixture's node, and waits until all its shards serve.
-fn start_node(data: &Path) -> Process {
-    let address = format!("127.0.0.1:{PORT}");
-    let mut command = flotilla();
-    command.args(["serve", "--seeds", &address, "--advertise", &address]);
-    command.args(["--insecure", "--replicas=1", "--data"]).arg(data.join("n1"));
-    let node = Process::start(command, &data.join("n1.log"));
-    wait_for("the node serves", || redis::cmd("DBSIZE").query::<usize>(&mut connect(PORT)?).ok());
-    node
-}
-
-fn restore_and_check(backup: &Path) {
-    let target = Cluster::of_one(&[]).start();
-    succeeded(restore(target.port(1), backup, &[]));
-    assert_contents(target.port(1));
+    FIXTURE.restore_from_data();
 }
 
 fn assert_contents(port: u16) {

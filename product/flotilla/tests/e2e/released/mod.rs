@@ -4,7 +4,9 @@
 
 mod indexes;
 mod level_5;
+mod level_6;
 mod migration;
+mod one_node;
 
 use std::io::Write as _;
 use std::path::Path;
