@@ -11,6 +11,7 @@ use flotilla_kv::Args;
 use flotilla_kv::command::{ClientVerb, FlotillaVerb, HotKeysVerb, Local, Route, Spec};
 use flotilla_node_base::event::ConnId;
 use flotilla_node_io::transport::codec::FoundClients;
+use flotilla_node_requests::errors::NOT_FOUNDED;
 use flotilla_resp::encode;
 
 use super::hot_keys::{HotKeysCommand, IN_PROGRESS, OwnSlots, own_slots, up_to};
@@ -186,6 +187,8 @@ impl<'a> ControlCommand<'a> {
             Self::List(selection) => listing::list(client, selection, &others.lines, view, out),
             Self::Unblock { .. } => encode::integer(out, others.count as i64),
             Self::Pause { .. } | Self::Unpause | Self::Monitor => ok(out),
+            // Only a node outside a cluster has not even asked itself.
+            Self::Top { .. } if others.reports.is_empty() => out.extend_from_slice(NOT_FOUNDED),
             &Self::Top { count } => {
                 let viewer = Viewer { users: view.users(), user: client.user(), count };
                 let top = Top::of(&others.reports, &view.status(), viewer);
