@@ -16,6 +16,8 @@ pub(super) fn segments(config: &mut Config, mix: &mut FaultMix, _: &mut Random) 
     config.workload.filler = 800;
     config.workload.rest = 12 * MILLI;
     mix.every /= 4;
+    // Few other runs crash between a change of a directory and its sync.
+    config.faults_until *= 5;
     mix.add(&[
         (Fault::Crash, 4),
         (Fault::CrashWriter, 16),
