@@ -260,6 +260,8 @@ pub(crate) struct Process {
     pub(crate) idle_turns: u32,
     /// By shard: the commit index after the last turn, if entries remained to be applied.
     pub(crate) behind: BTreeMap<ShardId, u64>,
+    /// The counted work of the last turn.
+    pub(crate) turn_work: u64,
     /// Snapshots being loaded, by shard.
     pub(crate) loading: BTreeSet<ShardId>,
     /// The led shards whose tables had a suspended script when they were last readable.
@@ -325,6 +327,7 @@ impl Process {
             wake_at: None,
             idle_turns: 0,
             behind: BTreeMap::new(),
+            turn_work: 0,
             loading: BTreeSet::new(),
             pending_verdicts: BTreeSet::new(),
             turns: 0,

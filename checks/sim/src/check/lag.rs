@@ -2,20 +2,22 @@
 //! limit, and the next turn follows at once. Otherwise reads would wait at a replica that claims to
 //! serve.
 
+use flotilla_kv::execute::WORK_PER_BYTE;
 use flotilla_node::{Inspection, Node, Now};
 
-/// A turn applies more than this many bytes of entries.
+/// A turn applies this many bytes of entries, or does as much work on fewer.
 const ONE_TURN_BYTES: u64 = 256 << 10;
 
 /// A follower may defer entries for its snapshot for this long, microseconds.
 const DEFERRED_MAX: u64 = 100_000;
 
-/// Checks a replica after a turn, given the commit index that was not applied after the previous
-/// turn. Returns that index for the next turn.
+/// Checks a replica after a turn with this much work, given the commit index that was not applied
+/// after the previous turn. Returns that index for the next turn.
 pub(crate) fn check(
     node: &Node,
     replica: &Inspection,
     before: Option<u64>,
+    work: u64,
     now: Now,
 ) -> Result<Option<u64>, String> {
     if !replica.readable
@@ -44,15 +46,13 @@ pub(crate) fn check(
     if core.has_backlog() {
         return Ok(None);
     }
+    let had_room =
+        core.committed_log_bytes() < ONE_TURN_BYTES && work < ONE_TURN_BYTES * WORK_PER_BYTE;
     match before {
-        Some(before)
-            if replica.applied.0 < before && core.committed_log_bytes() < ONE_TURN_BYTES =>
-        {
-            Err(format!(
-                "has applied only {} entries, although {before} were committed a turn ago",
-                replica.applied
-            ))
-        }
+        Some(before) if replica.applied.0 < before && had_room => Err(format!(
+            "has applied only {} entries, although {before} were committed a turn ago",
+            replica.applied
+        )),
         _ => Ok(Some(replica.commit.0)),
     }
 }

@@ -76,7 +76,7 @@ impl Cluster {
                 // Scripts count as more than their bytes, and an entry may wait for many turns.
                 let has_scripts = self.config.has_scripts();
                 let before = process.behind.remove(&replica.shard).filter(|_| !has_scripts);
-                match lag::check(&process.node, &replica, before, read) {
+                match lag::check(&process.node, &replica, before, process.turn_work, read) {
                     Ok(behind) => {
                         process.behind.extend(behind.map(|commit| (replica.shard, commit)));
                     }

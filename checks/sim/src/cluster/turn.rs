@@ -93,6 +93,7 @@ impl Cluster {
         let mut outputs = std::mem::take(&mut process.outputs);
         let write = process.node.end_turn(read, &mut outputs);
         let work = charged().wrapping_sub(charged_before);
+        process.turn_work = work;
         let duration = self.work_time.of_turn(work, now);
         process.node.note_turn(read, 0);
         let (freshness, _) = process.node.users_freshness();

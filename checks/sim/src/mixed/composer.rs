@@ -10,7 +10,7 @@ use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
 use super::focus::{Foci, Focus};
 use super::model::Model;
-use super::modules::module_family;
+use super::modules::{ModuleFamily, module_family};
 use super::vocabulary::{DRAWN, Entry, TYPES, entry_named, is_among, is_enabled};
 use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace, races, searches};
 use crate::check::metadata::{MetadataRecord, Permissions};
@@ -107,6 +107,15 @@ pub(crate) struct Theme {
 }
 
 impl Theme {
+    /// The type of `RESTORE`'s value for a key of this type. The model knows all types, while a
+    /// cluster takes those of modules only from their feature level on.
+    fn restorable(&self, group: &'static str) -> &'static str {
+        let is_known = |it: &ModuleFamily| {
+            it.creators.split(' ').all(|name| entry_named(name).spec.level <= self.level)
+        };
+        if module_family(group).is_none_or(is_known) { group } else { "string" }
+    }
+
     /// A command with one argument that shows a change of this key. A replica serves no `DUMP` by
     /// its lease.
     pub(crate) fn plain_read(&self, key: usize) -> &'static str {
@@ -516,7 +525,7 @@ impl Composer {
                 if is_typed { entry.spec.family.name() } else { *self.random().pick(&theme.types) };
             let fits = |at: &usize| theme.types[*at] == group && key.is_none_or(|key| key == *at);
             let preferred: &Vec<usize> = &(0..theme.used_keys).filter(fits).collect();
-            let target = Target { keys, preferred, group, large_percent };
+            let target = Target { keys, preferred, group: theme.restorable(group), large_percent };
             if is_allowed(entry.spec)
                 && !preferred.is_empty()
                 && let Some(step) = self.arguments.fill(entry, &target)
@@ -531,7 +540,7 @@ impl Composer {
         let target = Target {
             keys: &theme.keys,
             preferred: &[key],
-            group: theme.types[key],
+            group: theme.restorable(theme.types[key]),
             large_percent: if is_large { 100 } else { 0 },
         };
         loop {

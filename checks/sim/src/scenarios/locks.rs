@@ -25,7 +25,10 @@ const WITHIN: Micros = 2 * SECOND;
 pub(super) fn run_locks(world: &mut World) -> Result<(), String> {
     await_step(world, "the cluster is founded", Cluster::is_intact)?;
     world.run_for(SECOND)?;
-    check_costs(world.cluster.random.word(), &world.cluster.config)?;
+    let seed = world.cluster.random.word();
+    check_costs(seed, &world.cluster.config)?;
+    // That scenario's clusters have replaced this thread's limits, on which replicas must agree.
+    world.cluster.config.forcing.begin(seed);
     run_delays(world)?;
     match world.cluster.random.below(5) {
         0 => read_busy_keys(world)?,

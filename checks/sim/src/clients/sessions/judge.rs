@@ -17,10 +17,10 @@ use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::features::{Feature, VALUE_BYTES_MAX};
 use crate::marks::Mark;
-use crate::mixed::Step;
 use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
 use crate::mixed::composer::{Role, timeout_ms};
 use crate::mixed::replies::code;
+use crate::mixed::Step;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
@@ -333,12 +333,18 @@ impl<'a> Judge<'a> {
         if has_cause { Ok(true) } else { Err("a refusal has no cause".to_owned()) }
     }
 
-    /// Whether the call's own commands have keys in several slots. A script may use any keys.
+    /// Whether the call's own commands have keys in several slots. A script may use any keys. As in
+    /// Redis, the channel of `SPUBLISH` counts as a key, and has a slot of its own.
     fn has_several_slots(&self) -> bool {
         let commands = self.pending.call.items().iter().filter(|it| matches!(it, Item::Command(_)));
-        let keys = commands.flat_map(Item::steps).fold(0, |all, step| all | step.keys);
+        let mut keys = 0;
+        let mut has_channel = false;
+        for step in commands.flat_map(Item::steps) {
+            keys |= step.keys;
+            has_channel |= step.spec.name == "spublish";
+        }
         let generation = &self.sessions.generations[self.pending.generation];
-        keys.count_ones() > 1 && !generation.theme.keys.is_tagged()
+        (keys.count_ones() > 1 && !generation.theme.keys.is_tagged()) || (has_channel && keys != 0)
     }
 
     fn is_oversized(&self, steps: &[Step]) -> bool {
