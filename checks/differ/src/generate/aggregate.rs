@@ -12,7 +12,7 @@ const AGGREGATIONS: u32 = 60;
 pub(super) fn commands(random: &mut Random) -> Vec<Command> {
     let mut index = Index::new(random);
     // Redis gives up at a missing property or an array, so few of its replies could be compared.
-    if random.chance(80) {
+    if random.chance(80) && index.fields.iter().any(|field| !field.is_array) {
         index.present_percent = 100;
         index.fields.retain(|field| !field.is_array);
     }

@@ -20,7 +20,7 @@ fn replaces_nested_matches(command: &Command) -> bool {
         ["JSON.ARRPOP", "JSON.ARRTRIM", "JSON.CLEAR"].iter().any(|name| command.is(name));
     let path = command.text(2);
     let shortens_nested = shortens && path.contains(['*', '[']);
-    let sets_array = replaces && command.text(3).starts_with('[');
+    let sets_array = replaces && command.text(3).contains('[');
     path.contains("..") && (shortens_nested || sets_array || command.is("JSON.ARRINSERT"))
 }
 

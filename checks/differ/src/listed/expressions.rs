@@ -37,7 +37,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule::excusing(
         "missing properties",
         "An expression with a missing property gives null. Redis fails, or ends its rows there.",
-        |exchange| gives_up_at(exchange, &lacking(exchange)),
+        |exchange| gives_up_at(exchange, &[lacking(exchange), unknown(exchange)].concat()),
     ),
     Rule::excusing(
         "text functions of other values",
@@ -48,6 +48,11 @@ pub(super) const RULES: &[Rule] = &[
         },
     ),
     Rule::excusing(
+        "functions of lists",
+        "A list where a function needs a text or a number is an error. Redis ends its rows there.",
+        |exchange| text(&exchange.ours).contains("a list is neither"),
+    ),
+    Rule::excusing(
         "arrays in expressions",
         "A field with several JSON values counts as its first value, also from dialect 3 on. \
          Redis fails, or ends its rows there.",
@@ -55,7 +60,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     rule!(
         "arrays in stages",
-        "So does such a field in a group, a reducer or a sort. Redis may take its JSON text.",
+        "So does such a field in a group, a reducer, a sort, `geodistance` or a comparison with a \
+         text. Redis may take its JSON text.",
         arrays_in_stages
     ),
     rule!(
@@ -63,6 +69,15 @@ pub(super) const RULES: &[Rule] = &[
         "An empty text is no number, and differs from a missing value. Redis reads it as 0, and \
          may group it with missing values.",
         empty_texts
+    ),
+    Rule::excusing(
+        "arithmetic on empty texts",
+        "So it fails the command. Redis goes on until a row has another text.",
+        |exchange| {
+            let empty = empties(exchange);
+            text(&exchange.ours).contains("Could not convert")
+                && stages(exchange.command).iter().any(|it| it.is_expression() && it.reads(&empty))
+        },
     ),
     rule!("infinite extremes", "`MIN` and `MAX` may be infinite. Redis then gives 0.", infinities),
     rule!(
@@ -135,8 +150,10 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
+/// Whether each server has answered with rows, or has failed at a row that the other one may lack.
 fn have_rows(exchange: &Exchange<'_>) -> bool {
-    exchange.ours.as_error().is_none() && exchange.theirs.as_error().is_none()
+    let replies = [&exchange.ours, &exchange.theirs];
+    replies.iter().all(|it| it.as_error().is_none_or(|error| error.contains("Could not convert")))
 }
 
 /// Removes the properties that may differ from all rows.
@@ -170,14 +187,18 @@ fn gives_up_at(exchange: &Exchange<'_>, names: &[String]) -> bool {
 }
 
 fn arrays_in_stages(exchange: &Exchange<'_>) -> Reach {
-    let arrays = fields_where(exchange, has_array);
-    reach_of(exchange, |stage| stage.reads(&arrays))
+    let written = fields_where(exchange, has_array);
+    let listed = arrays(exchange);
+    reach_of(exchange, |stage| {
+        let has_text = stage.has("'") || stage.has("\"");
+        let compares_text = has_text && ["<", ">", "!="].iter().any(|it| stage.has(it));
+        let takes_text = compares_text || stage.has("geodistance(");
+        stage.reads(&written) || (takes_text && stage.reads(&listed))
+    })
 }
 
 fn empty_texts(exchange: &Exchange<'_>) -> Reach {
-    let is_empty = |text: &str| text.is_empty() || text.starts_with("\"\"");
-    let empty = fields_where(exchange, |write, name| value(write, name).is_some_and(is_empty));
-    let empty = derived(exchange, empty);
+    let empty = empties(exchange);
     let mut also_lacking = lacking(exchange);
     also_lacking.retain(|name| empty.contains(name));
     reach_of(exchange, |stage| match stage.kind.as_str() {
@@ -332,8 +353,10 @@ fn lacks_date(rest: &str) -> bool {
 
 fn sign_of_nan(exchange: &mut Exchange<'_>) {
     visit(&mut exchange.theirs, &mut |value| {
-        if text(value).contains("-nan") {
-            *value = Value::Bulk(text(value).replace("-nan", "nan").into_bytes());
+        for signed in ["-nan", "-NAN"] {
+            if text(value).contains(signed) {
+                *value = Value::Bulk(text(value).replace(signed, &signed[1..]).into_bytes());
+            }
         }
     });
 }
@@ -341,6 +364,21 @@ fn sign_of_nan(exchange: &mut Exchange<'_>) {
 /// The properties that a row may lack.
 fn lacking(exchange: &Exchange<'_>) -> Vec<String> {
     derived(exchange, fields_where(exchange, |write, name| value(write, name).is_none()))
+}
+
+/// The aliases that `LOAD` takes for fields, since their path and `AS` are gone.
+fn unknown(exchange: &Exchange<'_>) -> Vec<String> {
+    let command = exchange.command;
+    let is_bare =
+        |alias: &String| command.position(alias).is_some_and(|at| command.text(at - 1) != "AS");
+    derived(exchange, FIELDS.iter().map(|name| format!("x{name}")).filter(is_bare).collect())
+}
+
+/// The properties that may hold an empty text.
+fn empties(exchange: &Exchange<'_>) -> Vec<String> {
+    let is_empty = |text: &str| text.is_empty() || text.starts_with("\"\"");
+    let empty = fields_where(exchange, |write, name| value(write, name).is_some_and(is_empty));
+    derived(exchange, empty)
 }
 
 /// The properties that may hold a JSON array.

@@ -119,7 +119,7 @@ fn indexing_failures(exchange: &mut Exchange<'_>) {
     let Some(ours) = failures(&exchange.ours) else { return };
     let Some(theirs) = failures(&exchange.theirs) else { return };
     let mut blanked = vec!["last indexing error"];
-    if theirs > 1.0 || ours < theirs {
+    if theirs > 1.0 || ours < theirs || exchange.earlier.iter().any(|it| it.is("RENAME")) {
         blanked.push("last indexing error key");
     }
     // Only a later write can end a failure.

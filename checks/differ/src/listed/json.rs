@@ -68,10 +68,10 @@ pub(super) const RULES: &[Rule] = &[
     )
     .ending_case(),
     Rule::excusing(
-        "failed insertions",
-        "If a position is out of range in one match, no match changes. RedisJSON keeps its \
-         insertions into the earlier matches.",
-        has_partial_insertion,
+        "failed writes",
+        "If a position is out of range in one match, or a power is no number, no match changes. \
+         RedisJSON keeps its changes of the earlier matches.",
+        has_partial_write,
     )
     .ending_case(),
     Rule::excusing(
@@ -90,11 +90,13 @@ fn shown_write<'a>(exchange: &Exchange<'a>) -> Option<&'a Command> {
     command.is_write().then_some(command)
 }
 
-fn has_partial_insertion(exchange: &Exchange<'_>) -> bool {
-    let has_matches = |write: &Command| write.text(2).contains(['*', ',', ':', '?']);
+fn has_partial_write(exchange: &Exchange<'_>) -> bool {
+    let Some(write) = shown_write(exchange) else { return false };
+    let has_inserted = text(&exchange.ours).len() < text(&exchange.theirs).len();
+    let takes_root = write.is("JSON.NUMPOWBY") && write.text(3).contains('.');
     exchange.command.is("JSON.GET")
-        && shown_write(exchange).is_some_and(|it| it.is("JSON.ARRINSERT") && has_matches(it))
-        && text(&exchange.ours).len() < text(&exchange.theirs).len()
+        && (write.text(2).contains(['*', ',', ':', '?']) || write.text(2).contains(".."))
+        && (takes_root || (write.is("JSON.ARRINSERT") && has_inserted))
 }
 
 fn order_of_members(exchange: &mut Exchange<'_>) {

@@ -37,9 +37,9 @@ causes! {
         "`É` equals `é`, and `ς` equals `σ`, in words and tags. RediSearch 2.10 folds only ASCII \
          there, and finds no `ß` by a suffix.";
     odd_values: "odd values",
-        "A number may have spaces around it, a geo point needs two numbers, a shape may stand in \
-         an array, and a `SORTABLE` field may have an empty array. In Redis, the reverse holds for \
-         each. A `NOINDEX` field may hold any value; Redis checks its type.";
+        "A number may have spaces around it, a geo point needs two numbers, a shape or a vector \
+         may stand in an array, and a `SORTABLE` field may have an empty array. In Redis, the \
+         reverse holds for each. A `NOINDEX` field may hold any value; Redis checks its type.";
     suffix_tries: "`WITHSUFFIXTRIE`",
         "The option changes no result. With it, Redis misses the words of other fields, and the \
          matches of some wildcards.";
@@ -99,6 +99,10 @@ causes! {
     alternatives_after_fields: "alternatives after a field in dialect 1",
         "`@a:x | @b:y` and `@tag:{x} | y` find both alternatives. Redis loses the second, or \
          takes it for a tag.";
+    legacy_paths: "paths of fields without `$`",
+        "In an index of JSON, `name` means `$.name`. In Redis, such a field has no values.";
+    filters_without_text_fields: "`INFIELDS` without an indexed text",
+        "Tags, ranges and negations still match. In Redis, a query of several clauses then finds nothing.";
 }
 
 type Cause = fn(&Query<'_>, &Dispute<'_>) -> bool;
@@ -230,10 +234,10 @@ fn odd_values(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 pub(super) fn has_odd_value(query: &Query<'_>, written: &[&str]) -> bool {
     let is_odd = |value: &&str| {
         let has_empty_array = value.contains(":[]") || value.contains(":[null]");
-        // The field `s` holds the shapes.
-        let has_array_of_shapes = value.contains("\"s\":[");
+        // The field `s` holds the shapes, and the generator nests only this vector.
+        let is_in_array = value.contains("\"s\":[") || value.contains("[[1,2,3]]");
         [" ", " 5", "5 "].contains(value)
-            || has_array_of_shapes
+            || is_in_array
             || (has_empty_array && query.index_has("SORTABLE"))
     };
     let has_unchecked_value = |name: &str| {
@@ -372,4 +376,17 @@ fn precedence_of_patterns(query: &Query<'_>, _: &Dispute<'_>) -> bool {
 fn alternatives_after_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let has_bar = query.outline.split_once('@').is_some_and(|(_, after)| after.contains('|'));
     (dispute.may_be_missed || query.text.contains('}')) && query.is_dialect_1() && has_bar
+}
+
+fn legacy_paths(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    dispute.may_be_missed && query.has_legacy_path()
+}
+
+fn filters_without_text_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
+    let Some(at) = query.command.position("INFIELDS") else { return false };
+    let count = query.command.text(at + 1).parse().unwrap_or(0);
+    let mut names = (at + 2..).take(count).map(|position| query.command.text(position));
+    let has_clauses = query.outline.contains([' ', ',', '.']) || query.has_filter_option();
+    let has_no_words = |name| !query.has_field(name) || query.field_has(name, "NOINDEX");
+    dispute.may_be_missed && has_clauses && names.all(has_no_words)
 }

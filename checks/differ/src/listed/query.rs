@@ -77,6 +77,14 @@ impl<'a> Query<'a> {
         words.windows(2).any(|pair| pair[0] == name && TYPES.contains(&pair[1]))
     }
 
+    /// Whether the path of a field in an index of JSON does not begin with `$`.
+    pub(super) fn has_legacy_path(&self) -> bool {
+        let is_legacy = |words: &[&str]| {
+            words[0] != "AS" && !words[1].starts_with('$') && TYPES.contains(&words[2])
+        };
+        self.index_has("JSON") && self.definition().windows(3).any(is_legacy)
+    }
+
     /// Whether an option of the command limits the positions of all words.
     pub(super) fn has_proximity_option(&self) -> bool {
         self.command.has("SLOP") || self.command.has("INORDER")

@@ -62,6 +62,11 @@ pub(super) const RULES: &[Rule] = &[
         counts_odd_document,
     ),
     Rule::excusing(
+        "`RENAME` onto a document",
+        "The former document leaves the index. RediSearch 2.10 keeps it, and finds the key twice.",
+        has_renamed_twice,
+    ),
+    Rule::excusing(
         "order of arrays",
         "An array sorts by its first value. Redis may sort it by its JSON text, or as if the \
          field were missing.",
@@ -75,15 +80,15 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "malformed arguments",
-        "An empty argument or bound is no number and no field, `1.5` is no count, and `RETURN` \
-         needs whole paths. Redis reads 0 or 1, or skips the argument.",
+        "An empty argument or bound is no number and no field, `1.5` is no count, and a path \
+         must be whole. Redis reads 0 or 1, or skips the argument.",
         has_malformed_argument,
     ),
     Rule::excusing(
         "overlooked typos",
-        "A brace or a quote that stays open, `SORTBY` of an unknown field, and a vector of the \
-         wrong size are always errors. Redis overlooks the first at the end of a query, the second \
-         with `LIMIT 0 0`, and the third if nothing matches.",
+        "A brace or a quote that stays open, an unknown field to sort by or to highlight, and a \
+         vector of the wrong size are always errors. Redis overlooks the first at the end of a \
+         query, the second with `LIMIT 0 0` or without content, and the third if nothing matches.",
         is_overlooked_slip,
     ),
     Rule::excusing(
@@ -101,9 +106,9 @@ pub(super) const RULES: &[Rule] = &[
          a stop word in a phrase, a scorer or a shape in lower case, a parameter before `)` or \
          `|` in a comparison, an empty string beside some clauses, `SLOP` beside a path with \
          several matches, `$phonetic` on a `NOINDEX` field, and a suffix in a field without \
-         `WITHSUFFIXTRIE` if another field has that option. In dialect 1 it also refuses a \
-         comparison, one number in brackets, `ismissing`, an empty or a quoted tag, and `|` \
-         after tags.",
+         `WITHSUFFIXTRIE` if another field has that option. In dialect 1 it also refuses \
+         `$phonetic` on an unknown field, a comparison, one number in brackets, `ismissing`, an \
+         empty or a quoted tag, and `|` after tags.",
         is_refused_only_by_redis,
     ),
     Rule::excusing(
@@ -274,6 +279,12 @@ fn counts_odd_document(exchange: &Exchange<'_>) -> bool {
         && keys.any(|key| has_odd_value(&query, &query.written(key)))
 }
 
+/// Only `RENAME` writes the keys to which the generator renames.
+fn has_renamed_twice(exchange: &Exchange<'_>) -> bool {
+    let renames = || exchange.earlier.iter().filter(|it| it.is("RENAME"));
+    renames().any(|one| renames().filter(|other| other.text(2) == one.text(2)).count() > 1)
+}
+
 fn sorts_by_arrays(exchange: &Exchange<'_>) -> bool {
     let query = Query::of(exchange);
     let Some(name) = exchange.command.option("SORTBY") else { return false };
@@ -292,7 +303,7 @@ fn names_unknown_field(exchange: &Exchange<'_>) -> bool {
 }
 
 fn has_malformed_argument(exchange: &Exchange<'_>) -> bool {
-    const FAULTS: [(&str, &str); 8] = [
+    const FAULTS: [(&str, &str); 7] = [
         ("(", "`(` is not a"),
         ("", "`` is not a"),
         ("", "`(` is not a"),
@@ -300,10 +311,14 @@ fn has_malformed_argument(exchange: &Exchange<'_>) -> bool {
         ("", "Invalid geo string"),
         ("", "quantile must be"),
         ("1.5", "`1.5` is not a count"),
-        ("$..", "Invalid JSONPath `$..`"),
     ];
     let error = text(&exchange.ours);
-    FAULTS.iter().any(|(argument, fault)| exchange.command.has(argument) && error.contains(fault))
+    let command = exchange.command;
+    // The generator spoils a path by cutting off its end.
+    let path = error.split_once("Invalid JSONPath `").and_then(|(_, rest)| rest.split('`').next());
+    let is_cut = |path: &str| path.ends_with('.') || path.contains('[') != path.contains(']');
+    path.is_some_and(is_cut)
+        || FAULTS.iter().any(|(argument, fault)| command.has(argument) && error.contains(fault))
 }
 
 fn is_overlooked_slip(exchange: &Exchange<'_>) -> bool {
@@ -313,8 +328,11 @@ fn is_overlooked_slip(exchange: &Exchange<'_>) -> bool {
     let is_open = query.matches('{').count() > query.matches('}').count()
         || ['"', '\''].iter().any(|quote| query.matches(*quote).count() % 2 == 1);
     let is_count = command.to_string().contains("LIMIT 0 0");
+    let lacks_content =
+        is_count || command.has("NOCONTENT") || command.option("RETURN") == Some("0");
     (is_open && error.contains("Syntax error"))
         || (is_count && error.contains("not loaded"))
+        || (lacks_content && error.contains("No such property"))
         || (error.contains("blob size") && rows(exchange.their_ranking).is_empty())
 }
 
@@ -343,9 +361,11 @@ fn is_refused_only_by_redis(exchange: &Exchange<'_>) -> bool {
             || query.quotes_stop_word();
     }
     let small_scorer = &exchange.command.option("SCORER").unwrap_or_default().to_lowercase();
+    let is_unknown = |name: &str| source.contains(&format!("@{name}")) && !query.has_field(name);
+    let lacks_sounds = query.index_has("NOINDEX") || ["t", "u"].into_iter().any(is_unknown);
     error.contains("undefined ordering")
         || (error.contains("unknown geometry type") && has_small_shape)
-        || (error.contains("does not support phonetics") && query.index_has("NOINDEX"))
+        || (error.contains("does not support phonetics") && lacks_sounds)
         || error.contains("without WITHSUFFIXTRIE")
         || (error.starts_with("No such parameter") && error.contains([')', '|']))
         || (error.starts_with("No such scorer") && error.ends_with(small_scorer))

@@ -31,7 +31,7 @@ impl Stage<'_> {
     }
 }
 
-/// The stages of a command in their order. `MAX` counts as a `LIMIT`.
+/// The stages of a command in their order. `MAX` counts as a `LIMIT`, unless it is 0.
 pub(super) fn stages(command: &Command) -> Vec<Stage<'_>> {
     let mut stages = Vec::new();
     for position in 3..command.args.len() {
@@ -45,6 +45,7 @@ pub(super) fn stages(command: &Command) -> Vec<Stage<'_>> {
                 let end = position + 3 + arguments.len();
                 (format!("REDUCE {}", next.to_ascii_uppercase()), arguments, end)
             }
+            "MAX" if next == "0" => continue,
             "LIMIT" | "MAX" if !command.text(position - 1).eq_ignore_ascii_case("REDUCE") => {
                 ("LIMIT".to_owned(), Vec::new(), 0)
             }
