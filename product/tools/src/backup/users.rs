@@ -1,4 +1,4 @@
-//! The metadata of a backup: its users, settings of eviction, groups of keys and search indexes.
+//! The metadata of a backup: its users, caches and quotas, groups of keys and search indexes.
 //!
 //! The metadata stays in a snapshot of the meta shard, so that the manifest, which `--json` prints,
 //! has no password hashes. The manifest names that file in its field `users`. Restores and exports
@@ -40,7 +40,8 @@ pub(super) fn keep_if_any(folder: &Folder, manifest: &mut Manifest) -> anyhow::R
     let Some(name) = manifest.users.as_ref().map(|meta| meta.file.clone()) else { return Ok(()) };
     let RestoredMetadata { users, cache, sharding, indexes } =
         read_metadata(folder.path(), manifest, &[])?;
-    if users.is_empty() && !cache.evicts() && sharding.is_none() && indexes.is_empty() {
+    let has_settings = cache != CacheSettings::default();
+    if users.is_empty() && !has_settings && sharding.is_none() && indexes.is_empty() {
         manifest.users = None;
         folder.remove(&name)?;
     }
