@@ -102,7 +102,8 @@ causes! {
     legacy_paths: "paths of fields without `$`",
         "In an index of JSON, `name` means `$.name`. In Redis, such a field has no values.";
     filters_without_text_fields: "`INFIELDS` without an indexed text",
-        "Tags, ranges and negations still match. In Redis, a query of several clauses then finds nothing.";
+        "Tags, ranges and negations still match. In Redis, a query of several clauses then \
+         finds nothing.";
 }
 
 type Cause = fn(&Query<'_>, &Dispute<'_>) -> bool;

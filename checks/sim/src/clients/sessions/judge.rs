@@ -17,10 +17,10 @@ use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::features::{Feature, VALUE_BYTES_MAX};
 use crate::marks::Mark;
+use crate::mixed::Step;
 use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
 use crate::mixed::composer::{Role, timeout_ms};
 use crate::mixed::replies::code;
-use crate::mixed::Step;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
