@@ -60,8 +60,8 @@ pub(super) const RULES: &[Rule] = &[
     ),
     rule!(
         "arrays in stages",
-        "So does such a field in a group, a reducer, a sort, `geodistance` or a comparison with a \
-         text. Redis may take its JSON text.",
+        "An array counts as its first value in groups, reducers, sorts, `geodistance` and \
+         comparisons with texts. Redis may take its JSON text.",
         arrays_in_stages
     ),
     rule!(
@@ -72,7 +72,7 @@ pub(super) const RULES: &[Rule] = &[
     ),
     Rule::excusing(
         "arithmetic on empty texts",
-        "So it fails the command. Redis goes on until a row has another text.",
+        "An empty operand fails the command. Redis goes on until a row has another text.",
         |exchange| {
             let empty = empties(exchange);
             text(&exchange.ours).contains("Could not convert")

@@ -27,7 +27,8 @@ pub(super) fn run_locks(world: &mut World) -> Result<(), String> {
     world.run_for(SECOND)?;
     let seed = world.cluster.random.word();
     check_costs(seed, &world.cluster.config)?;
-    // That scenario's clusters have replaced this thread's limits, on which replicas must agree.
+    // `check_costs` starts clusters of its own, which reset this thread's shrunk limits. All
+    // replicas of this run must apply an entry under the same limits, so those are set again.
     world.cluster.config.forcing.begin(seed);
     run_delays(world)?;
     match world.cluster.random.below(5) {

@@ -187,7 +187,7 @@ impl<'a> ControlCommand<'a> {
             Self::List(selection) => listing::list(client, selection, &others.lines, view, out),
             Self::Unblock { .. } => encode::integer(out, others.count as i64),
             Self::Pause { .. } | Self::Unpause | Self::Monitor => ok(out),
-            // Only a node outside a cluster has not even asked itself.
+            // A node collects reports, its own included, only once it has joined a cluster.
             Self::Top { .. } if others.reports.is_empty() => out.extend_from_slice(NOT_FOUNDED),
             &Self::Top { count } => {
                 let viewer = Viewer { users: view.users(), user: client.user(), count };
