@@ -107,6 +107,17 @@ impl Command {
         self.position(keyword).map(|position| self.text(position + 1))
     }
 
+    /// The arguments after the count at `position`.
+    pub(crate) fn counted(&self, position: usize) -> Vec<&str> {
+        let count = self.text(position).parse().unwrap_or(0).min(self.args.len());
+        (1..=count).map(|offset| self.text(position + offset)).collect()
+    }
+
+    /// The counted arguments of the first `keyword`.
+    pub(crate) fn list_of(&self, keyword: &str) -> Option<Vec<&str>> {
+        self.position(keyword).map(|position| self.counted(position + 1))
+    }
+
     /// Appends the command in its wire format.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let args: Vec<&[u8]> = self.args.iter().map(Vec::as_slice).collect();

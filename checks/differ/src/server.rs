@@ -202,11 +202,8 @@ fn can_share_pipeline(first: &Command, second: &Command) -> bool {
 
 /// Whether a command asks for a cursor. In a spoiled command, `LOAD` may take the word for a field.
 pub(crate) fn opens_cursor(command: &Command) -> bool {
-    let is_loaded = |at: usize| {
-        let count = command.option("LOAD").and_then(|count| count.parse().ok()).unwrap_or(0);
-        command.position("LOAD").is_some_and(|load| (load + 2..load + 2 + count).contains(&at))
-    };
-    command.is("FT.AGGREGATE") && command.position("WITHCURSOR").is_some_and(|at| !is_loaded(at))
+    let is_loaded = command.list_of("LOAD").is_some_and(|names| names.contains(&"WITHCURSOR"));
+    command.is("FT.AGGREGATE") && command.has("WITHCURSOR") && !is_loaded
 }
 
 fn starts_build(command: &Command) -> bool {

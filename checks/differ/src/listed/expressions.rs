@@ -19,6 +19,9 @@ const FIELDS: [&str; 8] = ["t", "g", "n", "u", "h", "m", "p", "s"];
 /// The stages that compare the values of one property with each other.
 const COMPARING: [&str; 3] = ["SORTBY", "FIRST_VALUE", "TOLIST"];
 
+/// The reducers whose result is a list.
+const LISTING: [&str; 2] = ["TOLIST", "RANDOM_SAMPLE"];
+
 /// The starts of Redis's errors for a number or a null where a function needs a text.
 const TYPE_ERRORS: [&str; 3] = ["Invalid type (1)", "Invalid type (4)", "Invalid type for substr"];
 
@@ -29,7 +32,7 @@ macro_rules! rule {
             let reach = $reach(&*exchange);
             blank(exchange, &reach);
         })
-        .or_excusing(|exchange| have_rows(exchange) && $reach(exchange).changes_rows)
+        .or_excusing(|exchange| may_have_other_rows(exchange, &$reach(exchange)))
     };
 }
 
@@ -50,7 +53,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule::excusing(
         "functions of lists",
         "A list where a function needs a text or a number is an error. Redis ends its rows there.",
-        |exchange| text(&exchange.ours).contains("a list is neither"),
+        computes_with_list,
     ),
     Rule::excusing(
         "arrays in expressions",
@@ -150,10 +153,21 @@ pub(super) const RULES: &[Rule] = &[
     ),
 ];
 
-/// Whether each server has answered with rows, or has failed at a row that the other one may lack.
-fn have_rows(exchange: &Exchange<'_>) -> bool {
+/// Whether the rows may differ, and each server has either answered with its rows, or failed in an
+/// expression at a row that the other one may lack.
+fn may_have_other_rows(exchange: &Exchange<'_>, reach: &Reach) -> bool {
+    let is_at_row =
+        |error: &str| reach.computes_changed_rows && error.contains("Could not convert");
     let replies = [&exchange.ours, &exchange.theirs];
-    replies.iter().all(|it| it.as_error().is_none_or(|error| error.contains("Could not convert")))
+    reach.changes_rows && replies.iter().all(|it| it.as_error().is_none_or(is_at_row))
+}
+
+/// Whether only Flotilla has failed, at a list that an earlier stage has made.
+fn computes_with_list(exchange: &Exchange<'_>) -> bool {
+    let makes_list = |stage: &Stage<'_>| stage.has("split(") || LISTING.contains(&&*stage.kind);
+    text(&exchange.ours).contains("a list is neither")
+        && exchange.theirs.as_error().is_none()
+        && stages(exchange.command).iter().any(makes_list)
 }
 
 /// Removes the properties that may differ from all rows.

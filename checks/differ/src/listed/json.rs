@@ -93,7 +93,10 @@ fn shown_write<'a>(exchange: &Exchange<'a>) -> Option<&'a Command> {
 fn has_partial_write(exchange: &Exchange<'_>) -> bool {
     let Some(write) = shown_write(exchange) else { return false };
     let has_inserted = text(&exchange.ours).len() < text(&exchange.theirs).len();
-    let takes_root = write.is("JSON.NUMPOWBY") && write.text(3).contains('.');
+    // Only the root of a negative number is no number.
+    let takes_root = write.is("JSON.NUMPOWBY")
+        && write.text(3).contains('.')
+        && text(&exchange.ours).contains('-');
     exchange.command.is("JSON.GET")
         && (write.text(2).contains(['*', ',', ':', '?']) || write.text(2).contains(".."))
         && (takes_root || (write.is("JSON.ARRINSERT") && has_inserted))

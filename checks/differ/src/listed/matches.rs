@@ -384,10 +384,8 @@ fn legacy_paths(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
 }
 
 fn filters_without_text_fields(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
-    let Some(at) = query.command.position("INFIELDS") else { return false };
-    let count = query.command.text(at + 1).parse().unwrap_or(0);
-    let mut names = (at + 2..).take(count).map(|position| query.command.text(position));
+    let Some(names) = query.command.list_of("INFIELDS") else { return false };
     let has_clauses = query.outline.contains([' ', ',', '.']) || query.has_filter_option();
     let has_no_words = |name| !query.has_field(name) || query.field_has(name, "NOINDEX");
-    dispute.may_be_missed && has_clauses && names.all(has_no_words)
+    dispute.may_be_missed && has_clauses && names.into_iter().all(has_no_words)
 }

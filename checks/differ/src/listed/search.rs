@@ -279,10 +279,11 @@ fn counts_odd_document(exchange: &Exchange<'_>) -> bool {
         && keys.any(|key| has_odd_value(&query, &query.written(key)))
 }
 
-/// Only `RENAME` writes the keys to which the generator renames.
+/// Whether Redis finds a key that was the target of two renames. Nothing else writes such a key.
 fn has_renamed_twice(exchange: &Exchange<'_>) -> bool {
-    let renames = || exchange.earlier.iter().filter(|it| it.is("RENAME"));
-    renames().any(|one| renames().filter(|other| other.text(2) == one.text(2)).count() > 1)
+    let targets = || exchange.earlier.iter().filter(|it| it.is("RENAME")).map(|it| it.text(2));
+    let found = show(exchange.their_ranking);
+    targets().any(|key| found.contains(key) && targets().filter(|it| *it == key).count() > 1)
 }
 
 fn sorts_by_arrays(exchange: &Exchange<'_>) -> bool {

@@ -39,9 +39,9 @@ pub(super) fn stages(command: &Command) -> Vec<Stage<'_>> {
         let next = command.text(position + 1);
         let (kind, arguments, end) = match keyword.as_str() {
             "APPLY" | "FILTER" => (keyword, vec![next], position + 2),
-            "GROUPBY" | "SORTBY" => (keyword, counted(command, position + 1), 0),
+            "GROUPBY" | "SORTBY" => (keyword, command.counted(position + 1), 0),
             "REDUCE" => {
-                let arguments = counted(command, position + 2);
+                let arguments = command.counted(position + 2);
                 let end = position + 3 + arguments.len();
                 (format!("REDUCE {}", next.to_ascii_uppercase()), arguments, end)
             }
@@ -68,6 +68,8 @@ pub(super) struct Reach {
     pub(super) properties: Vec<String>,
     /// Whether a stage chooses, groups or orders rows by such a value.
     pub(super) changes_rows: bool,
+    /// Whether an expression follows that stage.
+    pub(super) computes_changed_rows: bool,
 }
 
 /// Follows the results of the stages that `differs` selects, and the values of `properties`.
@@ -76,8 +78,9 @@ pub(super) fn reach(
     properties: Vec<String>,
     differs: impl Fn(&Stage<'_>) -> bool,
 ) -> Reach {
-    let mut reach = Reach { properties, changes_rows: false };
+    let mut reach = Reach { properties, changes_rows: false, computes_changed_rows: false };
     for stage in stages {
+        reach.computes_changed_rows |= reach.changes_rows && stage.is_expression();
         if differs(stage) || stage.reads(&reach.properties) {
             match &stage.result {
                 Some(name) => reach.properties.push(name.clone()),
@@ -86,12 +89,6 @@ pub(super) fn reach(
         }
     }
     reach
-}
-
-/// The arguments after the count at `position`.
-fn counted(command: &Command, position: usize) -> Vec<&str> {
-    let count = command.text(position).parse().unwrap_or(0).min(command.args.len());
-    (1..=count).map(|offset| command.text(position + offset)).collect()
 }
 
 /// The name of a reducer without `AS`.
