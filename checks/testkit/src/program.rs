@@ -13,11 +13,11 @@ pub fn program() -> &'static str {
     &PROGRAM
 }
 
-/// Finds `debug/flotilla` for a test that runs without Cargo, from `debug/deps/<test>`.
+/// Finds `debug/flotilla` for a test that runs without Cargo, from a directory below `debug`.
 fn beside_test() -> String {
-    let mut path = std::env::current_exe().expect("a process knows its file");
-    path.pop();
-    path.with_file_name("flotilla").display().to_string()
+    let test = std::env::current_exe().expect("a process knows its file");
+    let program = test.ancestors().map(|it| it.join("flotilla")).find(|it| it.is_file());
+    program.expect("Cargo has built the program; otherwise set FLOTILLA").display().to_string()
 }
 
 /// The binary under test.
