@@ -105,7 +105,9 @@ impl<'a> Args<'a> {
     /// The name.
     #[inline]
     pub fn name(&self) -> Option<&'a [u8]> {
-        self.iter().next()
+        // The number of arguments, and the length of the name.
+        let (head, rest) = self.bytes.split_first_chunk::<8>()?;
+        rest.get(..u32_at(head, 4) as usize)
     }
 
     /// Argument `index`, the name being 0. Takes time in proportion to `index`.

@@ -236,6 +236,9 @@ impl<'a> Chunk<'a> {
         let mut last: Option<ChunkCommand<'_>> = None;
         for _ in 0..count {
             let (command, _) = read_command(&mut reader)?;
+            if !is_slot(command.slot) {
+                return Err(Malformed::new("slot of a command"));
+            }
             Args::parse(command.args.bytes())?;
             if !is_of_slot(command.args, command.slot) {
                 return Err(Malformed::new("slot of a command: its keys are in another slot"));
@@ -550,7 +553,7 @@ fn read_unsettled(reader: &mut Reader<'_>, count: u32) -> Result<Vec<u64>, Malfo
     Ok(unsettled)
 }
 
-/// Reads a command and its sender's number without validating the arguments.
+/// Reads a command and its sender's number without validating the slot or the arguments.
 #[inline]
 fn read_command<'a>(reader: &mut Reader<'a>) -> Result<(ChunkCommand<'a>, u8), Malformed> {
     // One bounds check for all fields.
@@ -559,9 +562,6 @@ fn read_command<'a>(reader: &mut Reader<'a>) -> Result<(ChunkCommand<'a>, u8), M
     let seq = head.u64(what)?;
     let slot = head.u16(what)?;
     let generation = head.u32(what)?;
-    if !is_slot(slot) {
-        return Err(Malformed::new("slot of a command"));
-    }
     let flags = head.u8(what)?;
     let len = head.u32(what)?;
     let args = Args::unchecked(reader.take(len as usize, "arguments")?);

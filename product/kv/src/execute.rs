@@ -134,10 +134,12 @@ impl ShardState {
         hash: Option<u64>,
         out: &mut Vec<u8>,
     ) -> bool {
-        self.write_quickly(scope, args, hash, out) || self.write_slowly(scope, args, hash, out)
+        self.write_quickly::<false>(scope, args, hash, out)
+            || self.write_slowly(scope, args, hash, out)
     }
 
-    /// Executes a command like `write_hashed`, as a request of its own under the meter.
+    /// Executes a command like `write_hashed`, as a request of its own under the meter. The caller
+    /// has checked that the shard admits the scope's slot.
     #[inline(always)]
     pub(crate) fn write_alone(
         &mut self,
@@ -146,7 +148,7 @@ impl ShardState {
         hash: Option<u64>,
         out: &mut Vec<u8>,
     ) -> Verdict {
-        if self.write_quickly(scope, args, hash, out) {
+        if self.write_quickly::<true>(scope, args, hash, out) {
             return Verdict::Fits;
         }
         self.write_metered(scope, args, hash, out)
@@ -161,7 +163,8 @@ impl ShardState {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> bool {
-        self.write_quickly(scope, args, None, out) || self.try_write_slowly(scope, args, None, out)
+        self.write_quickly::<false>(scope, args, None, out)
+            || self.try_write_slowly(scope, args, None, out)
     }
 
     /// Like `try_write`, for any command.
@@ -192,7 +195,7 @@ impl ShardState {
 
     /// Executes a plain `SET`. Returns false, and does nothing, if the command needs another path.
     #[inline(always)]
-    fn write_quickly(
+    fn write_quickly<const IS_ADMITTED: bool>(
         &mut self,
         scope: &Scope<'_>,
         args: Args<'_>,
@@ -205,7 +208,8 @@ impl ShardState {
         let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) else { return false };
         // The general path refuses a key of another shard and cuts a long string into pieces, if
         // the entry's level does.
-        if !scope.owned.has_key(slot, key) || !is_short(value.len()) {
+        let is_owned = (IS_ADMITTED && !scope.owned.has_pins()) || scope.owned.has_key(slot, key);
+        if !is_owned || !is_short(value.len()) {
             std::hint::cold_path();
             return false;
         }

@@ -4,10 +4,12 @@
 //! follow from them. So their results must be the same on every platform, and in every release.
 //! They are not cryptographic.
 
+mod block_hashes;
 mod key_hasher;
 
 use std::ops::Range;
 
+pub(crate) use block_hashes::BlockHashes;
 pub(crate) use key_hasher::KeyHasher;
 
 /// Hashes a byte string.
@@ -65,12 +67,7 @@ fn step(word: u64, sixteen: &[u8; 16]) -> u64 {
 /// Writes `part` into `bytes` at `offset`, and returns their [`chain`] before and after. The two
 /// chains share their steps up to the part. Behind it they advance side by side, which takes about
 /// the time of one chain, since each step waits for the multiplication of the step before.
-pub(crate) fn chain_around_write(
-    start: u64,
-    bytes: &mut [u8],
-    offset: usize,
-    part: &[u8],
-) -> (u64, u64) {
+fn chain_around_write(start: u64, bytes: &mut [u8], offset: usize, part: &[u8]) -> (u64, u64) {
     // As in `chain`, the last 1 to 16 bytes are left for the last step.
     let steps = bytes.len().saturating_sub(1) / 16;
     let end = offset + part.len();

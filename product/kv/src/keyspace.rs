@@ -40,6 +40,7 @@ mod key_facts;
 mod label_index;
 mod moving;
 mod observers;
+mod overwrites;
 mod prefetch;
 mod publication;
 mod relocation;
@@ -134,6 +135,7 @@ pub struct Keyspace {
     spare_undo: Option<Box<undo::Undo>>,
     /// The last observers that have become idle, for the next script.
     spare_observers: Option<Box<Observers>>,
+    overwrites: overwrites::Overwrites,
     /// Index of the entry being applied; changed tables record this index.
     index: u64,
     /// Number of reads outside the log.
@@ -252,6 +254,7 @@ impl Keyspace {
             records_messages: false,
             spare_undo: None,
             spare_observers: None,
+            overwrites: overwrites::Overwrites::default(),
             index: 0,
             reads: Counter::default(),
             lookups: Default::default(),
@@ -666,6 +669,7 @@ impl Keyspace {
 
     /// The sum of the items' digests: equal for equal keys, values and expiries.
     pub(crate) fn digest(&self) -> u64 {
+        assert!(!self.overwrites.blocks.is_stale(), "a run of overwrites reads no digest");
         self.totals.digest
     }
 
@@ -677,6 +681,9 @@ impl Keyspace {
     /// Changes one table, and keeps the first three invariants of this module: updates the totals,
     /// the expiry index, and the index of the table's last change.
     fn change<R>(&mut self, at: TableId, change: impl FnOnce(Change<'_>) -> R) -> R {
+        if !self.overwrites.blocks.is_empty() {
+            self.hash_overwritten();
+        }
         let table = self.slots.obtain(at);
         let before = table.totals();
         let earliest = table.earliest_expiry();

@@ -131,6 +131,12 @@ impl SlotSet {
         pins.map_or(of_slots, |(_, map)| of_slots.max(budget / map.shards().len() as u64))
     }
 
+    /// Whether a key's owner may differ from that of its slot.
+    #[inline]
+    pub(crate) fn has_pins(&self) -> bool {
+        self.pins.is_some()
+    }
+
     /// Whether a key of this slot belongs to the shard that has these slots.
     #[inline]
     pub(crate) fn has_key(&self, slot: Slot, key: &[u8]) -> bool {

@@ -75,6 +75,8 @@ pub(crate) struct Session {
     /// Sorted by position; nearly all records are added at the back and removed from the front.
     records: VecDeque<(u64, Record)>,
     reply_bytes: usize,
+    /// No higher position is acked or has a record. Not replicated state.
+    highest: u64,
 }
 
 /// A command that was executed, and its reply.
@@ -241,7 +243,7 @@ impl NodeSession {
 impl Session {
     /// Creates a session without records.
     pub(crate) fn new(epoch: u64, acked: u64, floor: u64) -> Self {
-        Self { epoch, acked, floor, ..Self::default() }
+        Self { epoch, acked, floor, highest: acked, ..Self::default() }
     }
 
     /// Skips the rest of the current epoch, and returns its number.
@@ -270,6 +272,7 @@ impl Session {
             return false;
         }
         self.acked = self.acked.max(head.acked);
+        self.highest = self.highest.max(head.acked);
         self.floor = self.floor.max(head.floor);
         let acked = self.records.partition_point(|(seq, _)| *seq <= self.acked);
         if acked == self.records.len() {
@@ -291,7 +294,10 @@ impl Session {
     /// The status of a position.
     #[inline]
     pub(crate) fn position(&self, seq: u64) -> Position<'_> {
-        match self.position_of(seq) {
+        if seq > self.highest {
+            return Position::New(self.records.len());
+        }
+        match self.search_records(seq) {
             Ok(at) => Position::Recorded(self.records[at].1.reply.bytes()),
             Err(_) if seq <= self.acked => Position::Void,
             Err(place) => Position::New(place),
@@ -323,6 +329,7 @@ impl Session {
     #[inline]
     pub(crate) fn record_at(&mut self, place: usize, seq: u64, slot: u16, reply: &[u8]) {
         self.reply_bytes += reply.len();
+        self.highest = self.highest.max(seq);
         if reply == encode::OK && place == self.records.len() {
             self.records.push_back((seq, Record::of_ok(slot)));
         } else {
@@ -348,18 +355,10 @@ impl Session {
 
     /// Whether a position has a record.
     pub(crate) fn has_record(&self, seq: u64) -> bool {
-        self.position_of(seq).is_ok()
+        matches!(self.position(seq), Position::Recorded(_))
     }
 
     /// The index of a position's record, or else the index at which to insert it.
-    #[inline]
-    fn position_of(&self, seq: u64) -> Result<usize, usize> {
-        match self.records.back() {
-            Some((last, _)) if *last >= seq => self.search_records(seq),
-            _ => Err(self.records.len()),
-        }
-    }
-
     #[cold]
     fn search_records(&self, seq: u64) -> Result<usize, usize> {
         self.records.binary_search_by_key(&seq, |record| record.0)

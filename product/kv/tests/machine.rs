@@ -682,3 +682,37 @@ fn a_stream_has_something_for_who_has_not_read_it() {
     assert_eq!(readiness(&single, take), Readiness::For(2));
     assert_eq!(readiness(&single, &take.replace("GROUP g", "GROUP h")), Readiness::For(usize::MAX));
 }
+
+/// A batch hashes a block once for a run of writes to it. Copies and other writes interrupt runs.
+#[test]
+fn a_batch_of_writes_within_strings_has_the_digest_of_single_writes() {
+    let mut numbers = Numbers(7);
+    // One string is flat, and the other is in pieces.
+    let strings = [("{k}flat", 40_000), ("{k}pieces", 600_000)];
+    let mut lines = strings.map(|(key, len)| format!("SETRANGE {key} {len} end")).to_vec();
+    for _ in 0..60 {
+        let (key, len) = strings[numbers.below(2) as usize];
+        let span = [10, len][numbers.below(2) as usize];
+        for _ in 0..numbers.below(12) {
+            lines.push(format!("SETRANGE {key} {} {}", numbers.below(span), numbers.below(999)));
+        }
+        lines.push(match numbers.below(5) {
+            0 => format!("COPY {key} {{k}}copy{}", lines.len()),
+            1 => format!("SETRANGE {key} {} beyond", len + lines.len() as u64),
+            2 => format!("EXPIRE {key} {}", 100 + lines.len()),
+            _ => format!("BITFIELD {key} INCRBY u8 8 1"),
+        });
+    }
+    let mut single = Single::new();
+    for line in &lines {
+        assert!(single.line(line).starts_with([':', '*']), "{line}");
+    }
+
+    let words = lines.iter().map(|line| line.split(' ').map(str::as_bytes).collect());
+    let words: Vec<Vec<&[u8]>> = words.collect();
+    let commands: Vec<_> = (1..).zip(words.iter().map(Vec::as_slice)).collect();
+    let entry = entry_of(single.stamp_ms, &[chunk_of(&head(1, 1, 0), &commands)]);
+    let mut batched = Single::new().machine;
+    batched.apply(1, &entry, &mut Answers::default()).expect("no checkpoint");
+    assert_eq!(batched.keys_digest(), single.machine.keys_digest());
+}

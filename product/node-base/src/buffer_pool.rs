@@ -72,7 +72,7 @@ impl BufferPool {
     }
 
     /// Returns a buffer to the pool after its bytes were sent.
-    #[inline]
+    #[inline(always)]
     pub fn put_bytes(&mut self, mut bytes: Vec<u8>) {
         bytes.clear();
         match bytes.capacity() {

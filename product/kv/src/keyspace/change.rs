@@ -34,7 +34,7 @@ use super::slot_table::{Lookup, SlotTable};
 use super::slots::TableId;
 use super::snapshot_view::SnapshotView;
 use super::sub_table::{Bucket, Removed};
-use crate::hashing::KeyHasher;
+use crate::hashing::{BlockHashes, KeyHasher};
 use crate::values::tree::count_unshared;
 use crate::values::{Collection, Form, Large, StringTree};
 
@@ -289,7 +289,13 @@ impl Change<'_> {
     /// Overwrites a part of a flat string in place; the part must end within the string.
     /// Returns `false`, with the value unchanged, unless the string has its own allocation and no
     /// snapshot needs the old bytes.
-    pub(super) fn overwrite(mut self, hash: u64, key: &[u8], offset: usize, part: &[u8]) -> bool {
+    pub(super) fn overwrite(
+        mut self,
+        (hash, key): (u64, &[u8]),
+        offset: usize,
+        part: &[u8],
+        blocks: &mut BlockHashes,
+    ) -> bool {
         self.save_for_copies(hash, key);
         // The snapshot view can keep a whole item or an old length, but no overwritten part.
         let is_needed = self
@@ -299,7 +305,7 @@ impl Change<'_> {
         if !is_needed {
             self.note_overwrite(hash, key, offset..offset + part.len());
         }
-        let is_done = !is_needed && self.table.overwrite(hash, key, offset, part);
+        let is_done = !is_needed && self.table.overwrite((hash, key), offset, part, blocks);
         if is_done {
             self.write(hash, key);
         }

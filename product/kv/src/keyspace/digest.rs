@@ -15,7 +15,7 @@
 
 use super::item::Flat;
 use super::totals::factor;
-use crate::hashing::{KeyHasher, MIX_CONSTANTS, chain, chain_around_write, hash_words};
+use crate::hashing::{BlockHashes, KeyHasher, MIX_CONSTANTS, chain, hash_words};
 use crate::values::Value;
 
 /// Bytes of a value that add one hash to the digest.
@@ -94,7 +94,13 @@ fn of_blocks(key_hash: u64, value: &[u8], first: usize) -> u64 {
 
 /// Writes `part` into `value` at `offset`, and returns the amount to add to the digest. Hashes only
 /// the affected blocks. The part must end within the value.
-pub(super) fn overwrite(key_hash: u64, value: &mut [u8], offset: usize, mut part: &[u8]) -> u64 {
+pub(super) fn overwrite(
+    key_hash: u64,
+    value: &mut [u8],
+    offset: usize,
+    mut part: &[u8],
+    blocks: &mut BlockHashes,
+) -> u64 {
     let mut change = 0_u64;
     let mut within = offset % BLOCK;
     for (number, block) in value.chunks_mut(BLOCK).enumerate().skip(offset / BLOCK) {
@@ -103,12 +109,16 @@ pub(super) fn overwrite(key_hash: u64, value: &mut [u8], offset: usize, mut part
         }
         let (here, rest) = part.split_at(part.len().min(BLOCK - within));
         let start = start_of_block(key_hash, number);
-        let (before, after) = chain_around_write(start, block, within, here);
-        change = change.wrapping_sub(before).wrapping_add(after);
+        change = change.wrapping_add(blocks.write((number, start), block, within, here));
         part = rest;
         within = 0;
     }
     change
+}
+
+/// The amount to add to the digest for the writes to `value` that [`overwrite`] has not hashed.
+pub(super) fn catch_up(value: &[u8], blocks: &BlockHashes) -> u64 {
+    blocks.catch_up(|number| value.chunks(BLOCK).nth(number).expect("the block was written"))
 }
 
 /// The seed of a block's hash. The seed includes the block's number, so that swapping two blocks
@@ -127,7 +137,8 @@ mod tests {
         let parts = [(0, 1), (BLOCK - 1, 2), (9, 2 * BLOCK - 4), (BLOCK, BLOCK)];
         for (byte, (offset, len)) in (1..).zip(parts) {
             let before = of_value(3, &value, 0);
-            let change = overwrite(3, &mut value, offset, &vec![byte; len]);
+            let change =
+                overwrite(3, &mut value, offset, &vec![byte; len], &mut BlockHashes::default());
             assert_eq!(value[offset..offset + len], vec![byte; len]);
             assert_eq!(before.wrapping_add(change), of_value(3, &value, 0));
         }

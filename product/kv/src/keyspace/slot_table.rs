@@ -25,7 +25,7 @@ use super::item::{Flat, Item, ItemView};
 use super::sub_table::{Bucket, Removed, SubTable};
 use super::totals::Totals;
 use super::{Entry, digest};
-use crate::hashing::KeyHasher;
+use crate::hashing::{BlockHashes, KeyHasher};
 use crate::rare::Limit;
 use crate::values::{Large, Relocate};
 
@@ -263,15 +263,36 @@ impl SlotTable {
 
     /// Overwrites a part of a string in place; the part must end within the string. Returns
     /// `false`, and changes nothing, if the key is absent or its item is in the arena.
-    pub(crate) fn overwrite(&mut self, hash: u64, key: &[u8], offset: usize, part: &[u8]) -> bool {
+    pub(crate) fn overwrite(
+        &mut self,
+        (hash, key): (u64, &[u8]),
+        offset: usize,
+        part: &[u8],
+        blocks: &mut BlockHashes,
+    ) -> bool {
         let table = self.table_mut(hash);
         let Some(value) = table.find(hash, key).and_then(|bucket| table.long_value_mut(bucket))
         else {
             return false;
         };
-        let change = digest::overwrite(hash, value, offset, part);
+        let change = digest::overwrite(hash, value, offset, part, blocks);
         self.totals.digest = self.totals.digest.wrapping_add(change);
         true
+    }
+
+    /// Adds the writes to the digest that it lacks in these blocks of a key's string.
+    pub(super) fn catch_up(&mut self, hasher: &KeyHasher, key: &[u8], blocks: &BlockHashes) {
+        let hash = hasher.hash(key);
+        let (bucket, item) = self.locate(hash, key).expect("the string has not changed otherwise");
+        if item.large.is_none() {
+            let change = digest::catch_up(item.value(), blocks);
+            return self.totals.add(0, change);
+        }
+        self.change_tree(hasher, hash, bucket, |mut large| {
+            let Large::String(string) = &mut large else { unreachable!("the value is a string") };
+            string.catch_up(blocks);
+            (large, ())
+        });
     }
 
     /// Changes a key's expiry, if the key exists.

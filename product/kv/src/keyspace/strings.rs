@@ -6,7 +6,9 @@
 
 use std::borrow::Cow;
 
+use super::change::Change;
 use super::{Entry, Keyspace, TableId};
+use crate::hashing::BlockHashes;
 use crate::values::{Large, StringTree, StringView, Value};
 
 /// The string of a key.
@@ -73,7 +75,9 @@ impl Keyspace {
         part: &[u8],
     ) -> bool {
         let hash = self.hasher.hash(key);
-        self.change(at, |change| change.overwrite(hash, key, offset, part))
+        self.change_in_place(at, key, |change, blocks| {
+            change.overwrite((hash, key), offset, part, blocks)
+        })
     }
 
     /// Writes `patch` at `offset`, pads with zeros if necessary, and leaves the string in pieces. A
@@ -96,12 +100,18 @@ impl Keyspace {
             }
             StringView::Pieces(string) => {
                 let numbers = string.pieces_written_by(offset..offset + patch.len());
+                let keeps_length = offset + patch.len() <= string.len();
                 // One entry may pad and remove many strings, so it frees as much as it builds.
                 self.free(numbers.len());
                 let hash = self.hasher.hash(key);
-                self.change(at, |change| {
-                    change.edit_pieces(hash, key, numbers, |string| string.write(offset, patch));
-                });
+                let write = |change: Change<'_>, blocks: &mut BlockHashes| {
+                    change.edit_pieces(hash, key, numbers, |it| it.write_in(offset, patch, blocks));
+                };
+                if keeps_length {
+                    self.change_in_place(at, key, write);
+                } else {
+                    self.change(at, |change| write(change, &mut BlockHashes::default()));
+                }
             }
         }
     }

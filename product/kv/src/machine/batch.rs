@@ -48,6 +48,7 @@ use super::moves::Moves;
 use super::partners::may_write_partners;
 use super::pause::{InBatch, Place, Step};
 use crate::args::Args;
+use crate::command::{Spec, entry_of};
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, Room, WHOLE_SHARD};
 use crate::execute::event_loop::reserve_arguments;
 use crate::execute::{self, Verdict, may_need_memory};
@@ -121,10 +122,11 @@ impl Machine {
             }
             GrowthLimit::new(execution.state, chunk, room)
         };
-        let Some(group) = execution.execute_batch(commands, is_within_group, growth, &mut sink)
-        else {
-            return Ok(chunk.count());
-        };
+        let paused_group = execution.execute_batch(commands, is_within_group, growth, &mut sink);
+        if execution.state.keyspace.has_overwritten() {
+            execution.state.keyspace.set_run_of_overwrites(false);
+        }
+        let Some(group) = paused_group else { return Ok(chunk.count()) };
         let step = execution.paused.expect("the group has paused");
         Err(Place::InBatch(Box::new(InBatch { group, step, growth })))
     }
@@ -160,15 +162,20 @@ impl Execution<'_> {
         let mut left_at_prefetch = usize::MAX;
         loop {
             let left = commands.len();
-            if left_at_prefetch - left >= LOOKED_AT
-                && left >= PREFETCH_MIN
+            let mut since_prefetch = left_at_prefetch - left;
+            if since_prefetch >= LOOKED_AT
                 && self.state.lock_queue().is_none()
+                && left >= PREFETCH_MIN
             {
                 let next = commands.clone().map(|(command, _)| lookup_of(command));
                 hashes = self.state.keyspace.prefetch(next);
                 left_at_prefetch = left;
+                since_prefetch = 0;
             }
             let (command, sender) = commands.next()?;
+            if self.state.keyspace.has_overwritten() {
+                self.continue_overwrites(command, growth);
+            }
             // The session holds many replies that the origin has not confirmed. If the next group
             // may add a long one, the shard skips the rest of the batch, and the origin resends
             // that rest in a new epoch.
@@ -201,7 +208,7 @@ impl Execution<'_> {
                 // No key is locked, so a group needs no common check of locks. Its commands run one
                 // by one, and are atomic since one entry has them all.
                 is_within_group = command.joined;
-                let hash = hashes.get(left_at_prefetch - left).copied();
+                let hash = hashes.get(since_prefetch).copied();
                 self.set_writer(&command, command.joined, sink);
                 if let Some(outcome) = self.execute_alone(&command, hash, &mut sink.answers.bytes) {
                     sink.report(command.seq, outcome);
@@ -213,6 +220,17 @@ impl Execution<'_> {
                 return Some(count - left..count - commands.len());
             }
         }
+    }
+
+    /// Lets a command such as `SETBIT` share the hashing of its string with the commands before it,
+    /// if it runs alone.
+    #[cold]
+    fn continue_overwrites(&mut self, command: ChunkCommand<'_>, growth: GrowthLimit) {
+        let is_in_run = !command.joined
+            && self.state.lock_queue().is_none()
+            && !growth.is_exceeded(self.state)
+            && entry_of(command.args).is_some_and(Spec::pads_string);
+        self.state.keyspace.set_run_of_overwrites(is_in_run);
     }
 
     /// Whether the group that `first` begins has a command that may need memory, or partners.

@@ -22,7 +22,7 @@ use std::ops::Range;
 
 use super::tree::{EntryAddress, Tree};
 use super::{Element, Large, Sums, Value};
-use crate::hashing::chain_around_write;
+use crate::hashing::BlockHashes;
 use crate::level::Gate;
 use crate::rare::Limit;
 
@@ -82,6 +82,11 @@ impl StringTree {
 
     /// Writes `patch` at `offset`. Zeros fill the gap between the string's end and the offset.
     pub(crate) fn write(&mut self, offset: usize, patch: &[u8]) {
+        self.write_in(offset, patch, &mut BlockHashes::default());
+    }
+
+    /// Like `write`, in a run of writes. A write that extends the string must begin its run.
+    pub(crate) fn write_in(&mut self, offset: usize, patch: &[u8], blocks: &mut BlockHashes) {
         let end = offset + patch.len();
         let len = self.len.max(end);
         let mut piece = Vec::new();
@@ -92,7 +97,7 @@ impl StringTree {
             let within = offset.clamp(start, piece_end) - start;
             let part = &patch[start.saturating_sub(offset)..piece_end.clamp(offset, end) - offset];
             if piece_end <= self.len {
-                self.overwrite(number, within, part);
+                self.overwrite(number, within, part, blocks);
                 continue;
             }
             piece.clear();
@@ -107,12 +112,17 @@ impl StringTree {
     }
 
     /// Writes `part` into the piece with this number, which keeps its length.
-    fn overwrite(&mut self, number: usize, within: usize, part: &[u8]) {
-        let (before, after) = self.pieces.edit(EntryAddress::At(number), |leaf, at, _| {
-            (0, chain_around_write(number as u64, leaf.text_mut(at), within, part))
+    fn overwrite(&mut self, number: usize, within: usize, part: &[u8], blocks: &mut BlockHashes) {
+        let change = self.pieces.edit(EntryAddress::At(number), |leaf, at, _| {
+            (0, blocks.write((number, number as u64), leaf.text_mut(at), within, part))
         });
-        let of_digest = |digest| Sums { bytes: 0, digest };
-        self.sums = self.sums.changed(of_digest(before), of_digest(after));
+        self.sums.digest = self.sums.digest.wrapping_add(change);
+    }
+
+    /// Adds the writes of a run to the digest.
+    pub(crate) fn catch_up(&mut self, blocks: &BlockHashes) {
+        let change = blocks.catch_up(|number| self.piece(number));
+        self.sums.digest = self.sums.digest.wrapping_add(change);
     }
 
     /// Appends a piece from a snapshot; `None` if the piece breaks an invariant. The first piece

@@ -67,8 +67,10 @@ struct Inputs<'a> {
     key_sizes: &'a [(String, String)],
 }
 
+/// The default sections fit into so many bytes.
+const USUAL_BYTES: usize = 8 << 10;
+
 /// The lines of a reply.
-#[derive(Default)]
 struct Lines(String);
 
 impl Lines {
@@ -121,7 +123,7 @@ pub(super) fn reply(
     }
     let status = view.status();
     let inputs = Inputs { client, port_kind: client.port_kind(), view, status: &status, key_sizes };
-    let mut lines = Lines::default();
+    let mut lines = Lines(String::with_capacity(USUAL_BYTES));
     for (name, heading, section) in SECTIONS {
         if is_requested(name) {
             if !lines.0.is_empty() {
