@@ -278,9 +278,7 @@ impl<'a> Chunk<'a> {
     pub(crate) fn commands_with_sender(
         &self,
     ) -> impl ExactSizeIterator<Item = (ChunkCommand<'a>, u8)> + Clone + use<'a> {
-        let mut reader = Reader::new(&self.bytes[self.commands_at..]);
-        (0..self.count)
-            .map(move |_| read_command(&mut reader).expect("a batch is validated when parsed"))
+        Commands { reader: Reader::new(&self.bytes[self.commands_at..]), left: self.count() }
     }
 
     /// Encodes the first `count` commands as one batch, and the others as the next one of the same
@@ -307,6 +305,30 @@ impl<'a> Chunk<'a> {
         self.bytes
     }
 }
+
+/// The commands of a validated batch, each with its sender's number.
+#[derive(Clone)]
+struct Commands<'a> {
+    reader: Reader<'a>,
+    left: usize,
+}
+
+impl<'a> Iterator for Commands<'a> {
+    type Item = (ChunkCommand<'a>, u8);
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.left = self.left.checked_sub(1)?;
+        Some(read_command(&mut self.reader).expect("a batch is validated when parsed"))
+    }
+
+    #[inline]
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl ExactSizeIterator for Commands<'_> {}
 
 /// The memory that a leader grants to each batch of an entry (P35).
 ///
@@ -554,7 +576,7 @@ fn read_unsettled(reader: &mut Reader<'_>, count: u32) -> Result<Vec<u64>, Malfo
 }
 
 /// Reads a command and its sender's number without validating the slot or the arguments.
-#[inline]
+#[inline(always)]
 fn read_command<'a>(reader: &mut Reader<'a>) -> Result<(ChunkCommand<'a>, u8), Malformed> {
     // One bounds check for all fields.
     let what = "head of a command";

@@ -21,15 +21,12 @@ pub fn simple(out: &mut Vec<u8>, text: impl AsRef<[u8]>) {
 }
 
 /// The reply of most writes.
-pub const OK: &[u8] = &OK_ARRAY;
-
-/// An array is appended without a call of `memcpy`.
-const OK_ARRAY: [u8; 5] = *b"+OK\r\n";
+pub const OK: &[u8] = b"+OK\r\n";
 
 /// Appends `+OK`.
 #[inline(always)]
 pub fn ok(out: &mut Vec<u8>) {
-    out.extend(OK_ARRAY);
+    out.extend_from_slice(OK);
 }
 
 /// Appends `-text`. The text begins with an upper-case code, such as `ERR`. CR and LF in the text

@@ -500,13 +500,19 @@ const DOWNGRADE_WORK_PER_BYTE: u64 = 2;
 /// A malformed reply can only come from another node, which may have applied the command.
 const MALFORMED_REPLY: &[u8] = b"UNCERTAIN the reply of the shard's leader was malformed";
 
+/// Inlined into the event loop, this would call a general copy.
+#[inline(never)]
+fn write_ok(out: &mut Vec<u8>) {
+    encode::ok(out);
+}
+
 /// Appends a RESP3 reply to `out` in this encoding.
 #[inline(always)]
 fn write_as(encoding: Encoding, resp3: &[u8], out: &mut Vec<u8>) {
     match encoding {
         Encoding::Resp3 => out.extend_from_slice(resp3),
         // `+OK`, the reply of most writes, is the same in both protocols.
-        Encoding::Resp2 if resp3 == encode::OK => encode::ok(out),
+        Encoding::Resp2 if resp3 == encode::OK => write_ok(out),
         Encoding::Resp2 if resp3 == QUEUED => out.extend_from_slice(QUEUED),
         Encoding::Silent => {}
         Encoding::Resp2 => {
