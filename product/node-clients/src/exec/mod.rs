@@ -331,9 +331,12 @@ impl ExecPlanner<'_> {
             is_exclusive,
             ..
         } = draft;
-        // As in Redis Cluster, a transaction on the cluster port must stay within one slot.
-        let same_slot = |[one, next]: &[Request; 2]| one.slot == next.slot;
-        if client.port_kind() == PortKind::Cluster && !requests.array_windows().all(same_slot) {
+        // As in Redis Cluster, a transaction on the cluster port must stay within one slot. Its
+        // messages may go to the shard of a watched key.
+        let mut slots = requests.iter().filter(|it| !is_publish(it.args())).map(|it| it.slot);
+        if client.port_kind() == PortKind::Cluster
+            && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
+        {
             return Err(SEVERAL_SLOTS.to_vec());
         }
         let watch = client.watch.checks(facts);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_node_base::event::{ConnId, Event};
+use flotilla_node_base::event::{ConnId, Event, PortKind};
 
 use crate::testing::{CLIENT, Host};
 
@@ -82,6 +82,21 @@ fn a_transaction_with_a_broken_watch_chooses_no_database() {
         let answer = answers(&mut host, lines);
         assert!(answer.ends_with("*-1 $1 1 "), "{answer}");
     }
+}
+
+/// Regression: the message went to the watched key's shard, and counted as a second slot.
+#[test]
+fn a_message_beside_a_watch_of_another_shard_is_in_no_slot() {
+    let mut host = Host::with_shards(3, None, BTreeMap::new());
+    host.tell(Event::Closed { conn: CLIENT });
+    let (remote, local) = ("127.0.0.1:5".to_owned(), "127.0.0.1:8001".to_owned());
+    host.tell(Event::Accepted { conn: CLIENT, port_kind: PortKind::Cluster, remote, local });
+    for (watched, key) in ('a'..='h').flat_map(|one| ('a'..='h').map(move |other| (one, other))) {
+        let lines = format!("WATCH {watched}\nMULTI\nSET {key} 1\nPUBLISH c m\nEXEC");
+        assert_eq!(answers(&mut host, &lines), "+OK +OK +QUEUED +QUEUED *2 +OK :0 ", "{lines}");
+    }
+    let answer = answers(&mut host, "MULTI\nSET a 1\nPUBLISH c m\nSET b 1\nEXEC");
+    assert!(answer.contains("-CROSSSLOT"), "{answer}");
 }
 
 #[test]
