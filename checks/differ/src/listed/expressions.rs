@@ -63,8 +63,9 @@ pub(super) const RULES: &[Rule] = &[
     ),
     rule!(
         "arrays in stages",
-        "An array counts as its first value in groups, reducers, sorts, `geodistance` and \
-         comparisons with texts. Redis may take its JSON text.",
+        "An array counts as its first value in groups, reducers and sorts. Redis may take its JSON \
+         text. From dialect 3 on, RediSearch 2.10 also compares any JSON value with a text as if \
+         it were empty, and gives NaN for its `geodistance`.",
         arrays_in_stages
     ),
     rule!(

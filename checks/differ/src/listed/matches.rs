@@ -215,11 +215,12 @@ fn capitals(query: &Query<'_>, dispute: &Dispute<'_>) -> bool {
     let is_capital = |c: char| !c.is_ascii() && c.is_uppercase();
     let in_query = |c: char| query.text.contains(c) || query.text.contains(small(c));
     let in_document = |c: char| dispute.has(|other| small(other) == small(c));
+    let has_capital = |c: char| is_capital(c) || dispute.has(|it| is_capital(it) && small(it) == c);
     // A stem or a fuzzy word may lack the letter.
     let may_change = dispute.needs_expansion || query.text.contains('%');
     query.text.contains(|c| is_capital(c) && (may_change || in_document(c)))
         || dispute.has(|c| is_capital(c) && (in_query(c) || (may_change && !query.text.is_ascii())))
-        || (dispute.needs_expansion && query.has_synonym(|word| word.contains(is_capital)))
+        || (dispute.needs_expansion && query.has_synonym(|word| word.contains(has_capital)))
         || (query.text.contains(['ς', 'σ', 'ß']) && query.text.contains(['*', '%']))
 }
 

@@ -317,7 +317,9 @@ fn has_malformed_argument(exchange: &Exchange<'_>) -> bool {
     let command = exchange.command;
     // The generator spoils a path by cutting off its end.
     let path = error.split_once("Invalid JSONPath `").and_then(|(_, rest)| rest.split('`').next());
-    let is_cut = |path: &str| path.ends_with('.') || path.contains('[') != path.contains(']');
+    let is_cut = |path: &str| {
+        path.is_empty() || path.ends_with('.') || path.contains('[') != path.contains(']')
+    };
     path.is_some_and(is_cut)
         || FAULTS.iter().any(|(argument, fault)| command.has(argument) && error.contains(fault))
 }
