@@ -80,6 +80,7 @@ impl Forcing {
                 | Branch::LeasedClusterRead
                 | Branch::JsonPiecesEdited
                 | Branch::StringPiecesWritten
+                | Branch::OverwritesHashed
                 | Branch::GrowthPostponed
                 | Branch::GrowthRefused => continue,
                 _ => (25, [50, 300]),

@@ -231,6 +231,8 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "lz4_flex",
     "memchr",
     "murmur2",
+    "prefetch-index",
+    "pxfm",
     "rapidhash",
     "regex-automata",
     "regex-syntax",

@@ -79,7 +79,10 @@ pub enum Operation {
     /// The product.
     Multiply,
     /// The left number to the power of the right one.
-    Power,
+    Power {
+        /// Whether a double is rounded correctly. Otherwise its last digit may be off.
+        is_rounded: bool,
+    },
 }
 
 impl Operation {
@@ -92,7 +95,7 @@ impl Operation {
         let integer = match (self, left, right) {
             (Self::Add, Integer(left), Integer(right)) => left.checked_add(right),
             (Self::Multiply, Integer(left), Integer(right)) => left.checked_mul(right),
-            (Self::Power, Integer(base), Integer(exponent @ 0..)) => {
+            (Self::Power { .. }, Integer(base), Integer(exponent @ 0..)) => {
                 u32::try_from(exponent).ok().and_then(|exponent| base.checked_pow(exponent))
             }
             _ => return self.of_doubles(left.to_f64(), right.to_f64()).ok_or(Error::NotFinite),
@@ -105,7 +108,8 @@ impl Operation {
             Self::Add => left + right,
             Self::Multiply => left * right,
             // The system's `pow` may round differently on another replica.
-            Self::Power => libm::pow(left, right),
+            Self::Power { is_rounded: true } => pxfm::f_pow(left, right),
+            Self::Power { is_rounded: false } => libm::pow(left, right),
         })
     }
 }

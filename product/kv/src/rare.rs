@@ -145,6 +145,8 @@ points! {
         JsonPiecesEdited,
         /// A write changes a part of a string that is in pieces.
         StringPiecesWritten,
+        /// A run of writes to a string ends with a block that it has not hashed.
+        OverwritesHashed,
     }
 }
 

@@ -71,7 +71,11 @@ impl Circle {
             _ => return Err(bad_arguments("a geo filter", "the unit must be m, km, mi or ft")),
         };
         let center = GeoPoint::parse(&[longitude, latitude].join(&b','))?;
-        Ok(Self { center, radius_meters: magnitude(radius, "a geo filter")? * unit_meters })
+        let radius = magnitude(radius, "a geo filter")?;
+        if radius == 0.0 {
+            return Err(bad_arguments("a geo filter", "the radius must be above 0"));
+        }
+        Ok(Self { center, radius_meters: radius * unit_meters })
     }
 
     /// Whether a point lies inside the circle or on it.

@@ -32,9 +32,9 @@
 use smallvec::SmallVec;
 
 use super::item::{ItemView, as_field, from_field};
-use super::prefetch::CACHE_LINE;
 use crate::hashing::are_equal;
 use crate::values::Relocate;
+use crate::values::prefetch::prefetch;
 
 /// Maximum key length of a small item.
 const KEY_MAX: usize = 0x7F;
@@ -217,8 +217,7 @@ impl Arena {
     /// Loads all chunks into the CPU cache in their order, which is quicker than item by item in
     /// the hash table's order.
     pub(super) fn prefetch(&self) {
-        let lines = self.chunks.iter().flat_map(|chunk| chunk.iter().step_by(CACHE_LINE));
-        std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
+        self.chunks.iter().for_each(|chunk| prefetch(chunk));
     }
 
     /// The item at `offset`.

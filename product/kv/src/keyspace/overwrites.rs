@@ -13,32 +13,41 @@
 use super::change::Change;
 use super::{Keyspace, TableId};
 use crate::hashing::BlockHashes;
+use crate::rare::Branch;
 
 /// The last writes in place.
 #[derive(Debug, Default)]
 pub(super) struct Overwrites {
-    /// Whether a run is open, or a write since the last run suggests one.
-    has_written: bool,
-    is_in_run: bool,
+    run: Run,
     /// The table of the string whose blocks are remembered.
     at: Option<TableId>,
     key: Vec<u8>,
     pub(super) blocks: BlockHashes,
 }
 
+/// The state of the run of writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Run {
+    #[default]
+    None,
+    /// A write since the last run suggests one.
+    Likely,
+    Open,
+}
+
 impl Keyspace {
     /// Whether the next command must be announced with [`Self::set_run_of_overwrites`].
     #[inline]
     pub(crate) fn has_overwritten(&self) -> bool {
-        self.overwrites.has_written
+        self.overwrites.run != Run::None
     }
 
     /// Begins, continues or ends a run. The digest is exact after its end.
     pub(crate) fn set_run_of_overwrites(&mut self, is_in_run: bool) {
-        let is_in_run = is_in_run && !self.records_commands();
-        self.overwrites.has_written = is_in_run;
-        self.overwrites.is_in_run = is_in_run;
-        if !is_in_run {
+        if is_in_run && !self.records_commands() {
+            self.overwrites.run = Run::Open;
+        } else {
+            self.overwrites.run = Run::None;
             self.hash_overwritten();
         }
     }
@@ -51,18 +60,18 @@ impl Keyspace {
         write: impl FnOnce(Change<'_>, &mut BlockHashes) -> R,
     ) -> R {
         let last = &self.overwrites;
-        if last.is_in_run && (last.at != Some(at) || last.key != key) {
+        if last.run == Run::Open && (last.at != Some(at) || last.key != key) {
             self.hash_overwritten();
             self.overwrites.at = Some(at);
             key.clone_into(&mut self.overwrites.key);
         }
         let mut blocks = std::mem::take(&mut self.overwrites.blocks);
         let result = self.change(at, |change| write(change, &mut blocks));
-        if !self.overwrites.is_in_run {
+        if self.overwrites.run != Run::Open {
+            self.overwrites.run = Run::Likely;
             blocks.clear();
         }
         self.overwrites.blocks = blocks;
-        self.overwrites.has_written = true;
         result
     }
 
@@ -71,6 +80,7 @@ impl Keyspace {
     pub(super) fn hash_overwritten(&mut self) {
         let mut blocks = std::mem::take(&mut self.overwrites.blocks);
         if let Some(at) = self.overwrites.at.filter(|_| blocks.is_stale()) {
+            Branch::OverwritesHashed.note();
             let key = std::mem::take(&mut self.overwrites.key);
             self.change(at, |change| change.table.catch_up(change.hasher, &key, &blocks));
             self.overwrites.key = key;

@@ -7,15 +7,18 @@
 //! down their trees, and load the expiry indexes that writes consult.
 //!
 //! The machine prefetches for the next few commands of a batch, before it executes them. A prefetch
-//! is a plain load whose result `black_box` keeps alive. A prefetch changes no state, so a wrong
-//! guess of the key or of the database only wastes time.
+//! changes no state, so a wrong guess of the key or of the database only wastes time.
+
+use std::hint::black_box;
+use std::ops::BitXor;
 
 use flotilla_shard::Slot;
+use prefetch_index::prefetch_index;
 
 use super::Keyspace;
 use super::slot_table::SlotTable;
 use crate::args::Args;
-use crate::values::prefetch::{Members, read};
+use crate::values::prefetch::{CACHE_LINE, Members};
 
 /// Number of commands prefetched together: more than the cache misses that a processor overlaps,
 /// and few enough that the data is still in the L1 cache when it is needed.
@@ -23,9 +26,6 @@ pub const LOOKED_AT: usize = 32;
 
 /// With this many keys, the lists of sub-tables and of chunks are no longer in a cache.
 const MANY_KEYS: u64 = 4_000_000;
-
-/// Bytes of a CPU cache line.
-pub(super) const CACHE_LINE: usize = 64;
 
 impl Keyspace {
     /// Prefetches the first [`LOOKED_AT`] lookups, and returns the hash of each key, or 0. Changes
@@ -55,21 +55,19 @@ impl Keyspace {
         if self.totals.keys >= MANY_KEYS {
             prefetch_large_tables(tables, &hashes);
         }
-        // The second pass loads the buckets, and the third one the items.
-        let mut items = [None; LOOKED_AT];
+        // The second pass loads the buckets, and asks for the items.
         let mut members = Members::default();
         for (at, table) in tables.iter().enumerate() {
             let Some((item, tree)) = table.and_then(|it| it.likely_item(hashes[at])) else {
                 continue;
             };
-            items[at] = Some(item);
+            // Most items end in the next cache line; that line need not wait for the length.
+            prefetch_index(item, 0);
+            prefetch_index(item, CACHE_LINE);
             if let Some((tree, command)) = tree.zip(commands[at]) {
                 members.add(&self.hasher, tree, command);
             }
         }
-        // Most items end in the next cache line; loading that line need not wait for the length.
-        let items = items[..count].iter().flatten();
-        read(items.map(|item| item[0] ^ item.get(CACHE_LINE).unwrap_or(&0)));
         if self.totals.expiring > 0 {
             // A plain `SET` of a key without an expiry leaves the expiry index alone.
             let consults =
@@ -121,4 +119,9 @@ fn prefetch_large_tables(tables: &[Option<&SlotTable>], hashes: &[u64]) {
         *chunk = table.and_then(|table| table.last_chunk(hash));
     }
     read(chunks.iter().flatten().map(|chunk| chunk.last().copied().unwrap_or(0)));
+}
+
+/// Forces these values to be loaded, and discards them.
+fn read<T: Default + BitXor<Output = T>>(values: impl Iterator<Item = T>) {
+    black_box(values.fold(T::default(), BitXor::bitxor));
 }

@@ -157,6 +157,8 @@ gates! {
     AllStreamFields = 6,
     /// Keys may hold filters, sketches, time series and suggestions, also in `RESTORE`.
     ModuleTypes = 6,
+    /// `JSON.NUMPOWBY` rounds a double correctly.
+    RoundedPowers = 6,
 }
 
 impl Gate {

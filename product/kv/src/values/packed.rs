@@ -17,9 +17,10 @@
 //! The limits decide when a collection becomes a tree, which changes its order and its digest. So
 //! all replicas must use the same limits. Only [`kind_of`] takes bytes that may be malformed.
 
+use std::ops::Range;
+
 use super::Kind;
 use super::element::{Element, LONG, Row, payloads_len};
-use super::tree::gap;
 
 /// Bytes before the codes.
 const HEADER: usize = 3;
@@ -85,6 +86,26 @@ pub(crate) fn splice(packed: &mut Vec<u8>, index: usize, count: usize, new: &[El
     }
     let elements = u16::try_from(elements).expect("packed strings are short");
     packed[1..HEADER].copy_from_slice(&elements.to_le_bytes());
+}
+
+/// Replaces the range `old` with a gap of `len` bytes, which the caller must fill. The capacity
+/// grows by eighths instead of doubling: packed strings and leaves are many, and short.
+pub(super) fn gap(all: &mut Vec<u8>, old: Range<usize>, len: usize) -> &mut [u8] {
+    let end = old.start + len;
+    let old_len = all.len();
+    let new_len = all.len() - old.len() + len;
+    if new_len > all.capacity() {
+        let step = (new_len.next_power_of_two() / 8).max(8);
+        all.reserve_exact(new_len.next_multiple_of(step) - old_len);
+    }
+    if end > old.end {
+        all.resize(new_len, 0);
+    }
+    if end != old.end {
+        all.copy_within(old.end..old_len, end);
+        all.truncate(new_len);
+    }
+    &mut all[old.start..end]
 }
 
 /// The collection's kind, if these bytes are a well-formed, non-empty packed string. Loading a

@@ -1,10 +1,9 @@
 //! Prefetches the members of large hashes, sets and sorted sets for the next commands.
 //!
-//! A lookup waits for about three dependent loads on each level of its tree. Here all lookups
+//! A lookup waits for two or three dependent loads on each level of its tree. Here all lookups
 //! descend together, so that the processor overlaps their misses. A wrong guess only wastes time.
 
-use std::hint::black_box;
-use std::ops::BitXor;
+use prefetch_index::prefetch_index;
 
 use super::Large;
 use super::element::Element;
@@ -12,6 +11,9 @@ use super::keyed::word_of;
 use super::tree::{Descent, Tree};
 use crate::args::Args;
 use crate::hashing::KeyHasher;
+
+/// Bytes of a CPU cache line.
+pub(crate) const CACHE_LINE: usize = 64;
 
 /// A smaller tree has few levels, and those are in a cache if commands use the tree often.
 const ENTRIES_MIN: usize = 4 << 10;
@@ -59,7 +61,12 @@ fn descent<'a, const WIDTH: usize>(
     Some(Descent::new(tree, word_of(hasher, Element::new(member))))
 }
 
-/// Forces these values to be loaded, and discards them.
-pub(crate) fn read<T: Default + BitXor<Output = T>>(values: impl Iterator<Item = T>) {
-    black_box(values.fold(T::default(), BitXor::bitxor));
+/// Asks the processor to load these items into its cache, and does not wait for them.
+#[inline]
+pub(crate) fn prefetch<T>(items: &[T]) {
+    for index in (0..items.len()).step_by((CACHE_LINE / size_of::<T>()).max(1)) {
+        prefetch_index(items, index);
+    }
+    // The items may end in a further line.
+    prefetch_index(items, items.len());
 }

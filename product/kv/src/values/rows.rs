@@ -8,7 +8,7 @@
 //! leaf.
 
 use super::element::{Element, Elements, Row};
-use super::tree::Tree;
+use super::tree::{Tree, Word};
 
 /// The entries of a collection: a packed string, or a tree.
 #[derive(Clone, Copy, Debug)]
@@ -114,7 +114,7 @@ pub(crate) struct Entries<'a, const WIDTH: usize> {
     /// `None` for a packed string, and after `nth` has passed the end.
     tree: Option<&'a Tree<WIDTH>>,
     /// The sort words and elements of the current leaf.
-    words: std::slice::Iter<'a, u64>,
+    words: std::slice::Iter<'a, Word>,
     elements: Elements<'a>,
     /// The position of the first entry after the current leaf.
     after: usize,
@@ -138,7 +138,7 @@ impl<'a, const WIDTH: usize> Iterator for Entries<'a, WIDTH> {
             let tree = self.tree.filter(|tree| self.after < tree.len())?;
             *self = Self::of_tree(tree, self.after);
         }
-        let word = self.words.next().copied().unwrap_or(0);
+        let word = self.words.next().copied().map_or(0, u64::from_ne_bytes);
         Some((word, std::array::from_fn(|_| self.elements.next().expect("entries are whole"))))
     }
 

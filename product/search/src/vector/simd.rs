@@ -7,6 +7,9 @@
 
 #[cfg(target_arch = "x86_64")]
 use fearless_simd::{Level, Simd};
+use prefetch_index::prefetch_index;
+
+const CACHE_LINE_BYTES: usize = 64;
 
 /// The bytes of one register of AVX2. A code (`codes.rs`) is padded to a whole number of such
 /// groups.
@@ -49,13 +52,7 @@ pub(super) fn code_product(code: &[u8], weights: &[i8]) -> i32 {
 /// Asks the processor to begin loading `bytes` into its cache.
 #[inline]
 pub(crate) fn prefetch(bytes: &[u8]) {
-    #[cfg(target_arch = "x86_64")]
-    if let Some(sse2) = Level::baseline().as_sse2() {
-        x86::prefetch(sse2, bytes);
-    }
-    // Stable Rust has no such hint for other processors.
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = bytes;
+    (0..bytes.len()).step_by(CACHE_LINE_BYTES).for_each(|offset| prefetch_index(bytes, offset));
 }
 
 /// [`code_product`] for any processor.
@@ -79,16 +76,15 @@ fn portable_code_product(
 #[cfg(target_arch = "x86_64")]
 mod x86 {
     use std::arch::x86_64::{
-        __m256i, _MM_HINT_T0, _mm_prefetch, _mm256_add_epi16, _mm256_add_epi32, _mm256_and_si256,
-        _mm256_madd_epi16, _mm256_maddubs_epi16, _mm256_set1_epi8, _mm256_set1_epi16,
-        _mm256_setzero_si256, _mm256_srli_epi16,
+        __m256i, _mm256_add_epi16, _mm256_add_epi32, _mm256_and_si256, _mm256_madd_epi16,
+        _mm256_maddubs_epi16, _mm256_set1_epi8, _mm256_set1_epi16, _mm256_setzero_si256,
+        _mm256_srli_epi16,
     };
 
     use fearless_simd::{SimdBase, SimdFrom, i8x32, i32x8, kernel, u8x32};
 
     use super::GROUP_BYTES;
 
-    const CACHE_LINE_BYTES: usize = 64;
     /// A group adds four products of at most 15 × 128 to a lane of 16 bits, so four groups fit.
     const GROUPS_PER_WIDENING: usize = 4;
 
@@ -129,15 +125,6 @@ mod x86 {
                 sums = _mm256_add_epi32(sums, _mm256_madd_epi16(products(group), ones));
             }
             i32x8::simd_from(avx2, sums).to_array().into_iter().fold(0, i32::wrapping_add)
-        }
-    );
-
-    kernel!(
-        #[inline]
-        pub(super) fn prefetch(_sse2: Sse2, bytes: &[u8]) {
-            for offset in (0..bytes.len()).step_by(CACHE_LINE_BYTES) {
-                _mm_prefetch::<_MM_HINT_T0>(bytes.as_ptr().wrapping_add(offset).cast());
-            }
         }
     );
 }

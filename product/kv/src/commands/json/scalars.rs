@@ -17,6 +17,7 @@ use super::{
     PathArgument, ROOT, check_argument_count, check_operand_early, string_len, wrong_type,
 };
 use crate::execute::{Failure, WriteCall};
+use crate::level::Gate;
 
 const NO_NUMBER: Failure = Failure::Text(b"ERR bad input number");
 
@@ -32,7 +33,8 @@ pub(super) fn nummultby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(
 
 /// `JSON.NUMPOWBY key path number`
 pub(super) fn numpowby(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    calculate(call, Operation::Power, out)
+    let is_rounded = Gate::RoundedPowers.is_open(call.level());
+    calculate(call, Operation::Power { is_rounded }, out)
 }
 
 /// `JSON.STRAPPEND key [path] string`
@@ -93,7 +95,7 @@ fn calculate(
         results.collect()
     })?;
     // A `JSON.SET` writes one value to all matches, so it can repeat only a single result.
-    if let (Operation::Power, [Some(new)]) = (operation, results.as_slice()) {
+    if let (Operation::Power { .. }, [Some(new)]) = (operation, results.as_slice()) {
         let text = new.to_string();
         let triple = [call.arg(1), call.arg(2), text.as_bytes()];
         record_sets(call, &[triple]);

@@ -107,6 +107,16 @@ fn json_numpowby_records_a_single_result_or_the_whole_document() {
 }
 
 #[test]
+fn a_power_is_rounded_as_in_redis_and_an_old_entry_keeps_its_result() {
+    let level = Gate::RoundedPowers.level();
+    for (level, power) in [(level, "2.8284271247461903"), (level - 1, "2.82842712474619")] {
+        let machine = &mut machine_at(level);
+        run(machine, "JSON.SET k $ 2");
+        assert_eq!(run(machine, "JSON.NUMPOWBY k . 1.5"), power);
+    }
+}
+
+#[test]
 fn resp2_clients_get_numbers_as_text() {
     let machine = &mut machine_at(LEVEL);
     run(machine, "JSON.SET k $ [1,0.5,true]");

@@ -136,7 +136,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
             self.edit(place, |leaf, at, _| (-1, leaf.remove(at)));
         } else if let Some((old, at)) = before {
             let (word, entry) = old.entries(*at).next().expect("the entry existed");
-            let word = (!old.words.is_empty()).then_some(word);
+            let word = (!old.words().is_empty()).then_some(word);
             // At a border of leaves, only the sort word finds the leaf that the separators expect.
             let place = word.map_or(place, |word| EntryAddress::Key(word, entry[0]));
             self.edit(place, |leaf, at, _| (-grown, leaf.put(at, *grown == 0, word, entry)));

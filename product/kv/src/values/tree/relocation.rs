@@ -4,13 +4,8 @@
 //! `row` is the position of an entry. Nodes and long texts that a clone shares, as a snapshot's
 //! does, stay where they are: a copy would only add memory.
 
-use std::sync::Arc;
-
 use super::{Node, Shared, Tree};
 use crate::values::Relocate;
-
-/// A longer element has pages of its own.
-const LONG_BYTES_MAX: usize = 64 << 10;
 
 impl<const WIDTH: usize> Tree<WIDTH> {
     /// Offers the leaf with this row to `relocate`. Returns the first row behind that leaf, or
@@ -33,16 +28,7 @@ impl<const WIDTH: usize> Tree<WIDTH> {
                     node = &mut inner.children[at].node;
                 }
                 Some(Node::Leaf(leaf)) => {
-                    // Both vectors are offered, so this is no `||`. The other parts of a leaf are
-                    // as old as these, and so on pages as sparse: a copy moves them too.
-                    if relocate(&mut leaf.row.payloads) | relocate(&mut leaf.row.codes) {
-                        leaf.words = leaf.words.clone();
-                        leaf.row
-                            .long
-                            .iter_mut()
-                            .filter(|it| it.len() < LONG_BYTES_MAX && Arc::strong_count(it) == 1)
-                            .for_each(|it| *it = it[..].into());
-                    }
+                    leaf.relocate(relocate);
                     break;
                 }
                 None => break,

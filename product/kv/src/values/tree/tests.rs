@@ -1,5 +1,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
+use super::inner::CHILDREN_MAX;
+use super::leaf::LEAF_BYTES;
 use super::*;
 use crate::hashing::hash_words;
 use crate::values::rows::Rows;
@@ -35,13 +37,14 @@ fn check<const WIDTH: usize>(node: &Node<WIDTH>, is_root: bool) -> usize {
         Node::Inner(inner) => inner,
         Node::Leaf(leaf) => {
             assert!(is_root || leaf.len() > 0);
-            assert!(leaf.words.len() == leaf.len() || leaf.words.is_empty());
+            assert!(leaf.words().len() == leaf.len() || leaf.words().is_empty());
             return leaf.len();
         }
     };
     let counted = inner.children.iter().map(|child| check(&child.node, false));
     assert_eq!(counted.collect::<Vec<_>>(), inner.lens);
-    assert!(inner.children.len() <= CHILDREN_MAX && inner.words[1..].is_sorted());
+    assert!(inner.children.len() <= CHILDREN_MAX);
+    assert!(inner.children[1..].is_sorted_by_key(|child| child.word));
     inner.lens.iter().sum()
 }
 
@@ -164,7 +167,7 @@ fn a_tree_without_words_is_as_its_model() {
             model.insert(at, value);
         } else if let Some(value) = model.remove(at.saturating_sub(1)) {
             list.edit(EntryAddress::At(at.saturating_sub(1)), |leaf, at, _| {
-                assert_eq!(leaf.row.row().get(at).to_vec(), value);
+                assert_eq!(leaf.row().get(at).to_vec(), value);
                 (-1, leaf.remove(at))
             });
         }

@@ -43,14 +43,8 @@ fn add(bytes: usize) {
 /// The memory of a node without its children and its long texts, which a copy shares.
 fn own_bytes<const WIDTH: usize>(node: &Node<WIDTH>) -> usize {
     let contents = match node {
-        Node::Leaf(leaf) => {
-            let row = &leaf.row;
-            size_of_val(&leaf.words[..])
-                + size_of_val(&row.long[..])
-                + row.codes.len()
-                + row.payloads.len()
-        }
-        Node::Inner(inner) => inner.children.len() * size_of::<(u64, usize, Child<WIDTH>)>(),
+        Node::Leaf(leaf) => leaf.heap_bytes(),
+        Node::Inner(inner) => inner.children.len() * size_of::<(usize, Child<WIDTH>)>(),
     };
     size_of::<Node<WIDTH>>() + contents
 }
