@@ -19,6 +19,7 @@ CASES = [
     Case("GETEX s# PX 1000000", "SET s@ V"),
     Case("SETRANGE s %0 @", "APPEND s V", LARGE, remark="large"),
     Case("BITFIELD b# INCRBY u8 800 1"),
+    Case("BITFIELD b INCRBY u8 #0 1", "APPEND b V", 600, remark="all in one string"),
     Case("BITCOUNT b # 12000", "APPEND b V", LARGE, remark="large"),
     Case("HINCRBY h# a 1"),
     Case("HMGET h % % %", "HSET h @ V", LARGE, remark="large"),
