@@ -57,10 +57,14 @@ pub(super) enum Accumulator {
     Distinct(BTreeSet<Value>),
     /// `FIRST_VALUE`.
     First(Option<Box<First>>),
-    /// `RANDOM_SAMPLE`: the values of the rows whose positions have the least hashes, under hash
-    /// and position. That is a uniform sample, and the same on any number of shards.
-    Sample(BTreeMap<(u64, Vec<u8>), Value>),
+    /// `RANDOM_SAMPLE`: the values of the rows whose positions have the least hashes. That is a
+    /// uniform sample, and the same on any number of shards.
+    Sample(BTreeMap<SampledRow, Value>),
 }
+
+/// The hash of a row's position, that position, and the row's earlier occurrences. A row occurs in
+/// a group as often as its list has the group's value.
+type SampledRow = (u64, Vec<u8>, usize);
 
 /// The best row of `FIRST_VALUE` so far.
 #[derive(Debug)]
@@ -209,7 +213,7 @@ impl Accumulator {
             }
             Self::Sample(sample) => {
                 writer.size(sample.len());
-                for ((_, position), value) in sample {
+                for ((_, position, _), value) in sample {
                     writer.text(position);
                     writer.value(value);
                 }
@@ -240,7 +244,7 @@ impl Accumulator {
             (Self::Sample(sample), _) => {
                 let mut sample: Vec<_> = sample.into_iter().collect();
                 // The list has the order of the rows, not that of their hashes.
-                sample.sort_unstable_by(|((_, a), _), ((_, b), _)| a.cmp(b));
+                sample.sort_unstable_by(|((_, a, _), _), ((_, b, _), _)| a.cmp(b));
                 Value::List(sample.into_iter().map(|(_, value)| value).collect())
             }
         }
@@ -361,7 +365,7 @@ impl First {
 
 /// Keeps the row if its hash is among the least so far.
 fn offer_sample(
-    sample: &mut BTreeMap<(u64, Vec<u8>), Value>,
+    sample: &mut BTreeMap<SampledRow, Value>,
     reducer: &Reducer,
     value: &Value,
     position: &[u8],
@@ -369,19 +373,22 @@ fn offer_sample(
 ) -> Result<()> {
     let Kind::RandomSample(size) = reducer.kind else { unreachable!("only a sample keeps rows") };
     let bytes = |position: &[u8], value: &Value| {
-        size_of::<((u64, Vec<u8>), Value)>() + position.len() + value.heap_bytes()
+        size_of::<(SampledRow, Value)>() + position.len() + value.heap_bytes()
     };
     budget.work.spend(1, LOOKUP / 2)?;
     let hash = xxh3_64(position);
     let is_full = sample.len() == size;
     // A sample of the size 0 is full without a last row.
-    if is_full && sample.last_key_value().is_none_or(|((last, _), _)| *last < hash) {
+    if is_full && sample.last_key_value().is_none_or(|((last, ..), _)| *last < hash) {
         return Ok(());
     }
     budget.allocate(bytes(position, value))?;
-    sample.insert((hash, position.to_vec()), value.clone());
+    let mut row = (hash, position.to_vec(), usize::MAX);
+    let earlier = sample.range(..&row).next_back().filter(|((_, other, _), _)| other == position);
+    row.2 = earlier.map_or(0, |((.., occurrences), _)| occurrences + 1);
+    sample.insert(row, value.clone());
     if sample.len() > size
-        && let Some(((_, position), value)) = sample.pop_last()
+        && let Some(((_, position, _), value)) = sample.pop_last()
     {
         budget.release(bytes(&position, &value));
     }

@@ -176,7 +176,7 @@ impl Generator {
             6 => {
                 format!("@n:[{}{} {}]", self.pick(";("), self.pick(NUMBERS), self.pick("0;(3;inf"))
             }
-            7 => format!("@p:[{} {} km]", self.pick(PLACES), self.pick("0;30;60")),
+            7 => format!("@p:[{} {} km]", self.pick(PLACES), self.pick("0.001;30;60")),
             8 => format!("@v:[VECTOR_RANGE {} $v]=>{{$yield_distance_as:r}}", self.pick("0.5;1;5")),
             9 => format!("@s:[{} $s]", self.pick("WITHIN;CONTAINS;INTERSECTS;DISJOINT")),
             _ => self.pick("*;*;ismissing(@g);@g:{''};@n!=1;@m>0").into(),
