@@ -6,9 +6,8 @@ use flotilla_resp::encode_command;
 use super::{Meter, POLLS_TO_LEAD, ThreeNodes, unmeasured};
 use crate::three_nodes::machine::{Incoming, Machine};
 
-/// The turns in which the nodes cache the script, use up their burst of samples, and fill their
-/// pools of buffers. Until then, each call writes into new memory.
-const WARM_UP_TURNS: u64 = 40;
+/// The turns in which the nodes cache the script, and use up their burst of samples.
+const WARM_UP_TURNS: u64 = 4;
 const MEASURED_TURNS: u64 = 16;
 
 impl ThreeNodes {
