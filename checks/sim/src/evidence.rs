@@ -171,9 +171,9 @@ fn branch_floor(branch: Branch) -> u64 {
     match branch {
         Branch::MoveSwitchesEarly => 10,
         Branch::GrowthPostponed => 600,
-        Branch::GrowthRefused | Branch::OverwritesHashed => 1,
+        Branch::GrowthRefused => 1,
         Branch::WritePostponed => 4_000,
-        Branch::WaitingWritePostponed => 40,
+        Branch::WaitingWritePostponed | Branch::OverwritesHashed => 40,
         Branch::QueueFull => 130_000,
         Branch::LeasedClusterRead => 7_000,
         Branch::MoveFails | Branch::BatchSplits => 30,

@@ -365,20 +365,21 @@ impl Composer {
     }
 
     /// Now and then, a pipeline of writes with long replies on one key. If these writes wait for a
-    /// lock, their shard must postpone the later ones when the lock ends.
+    /// lock, their shard must postpone the later ones when the lock ends. A string then gets a run of
+    /// writes in place, which share the hashing of a block.
     pub(crate) fn burst(&mut self, caller: Caller, theme: &Theme) -> Option<Vec<Call>> {
         let is_wanted = caller.role == Role::Default && self.arguments.has_long_values;
         if !is_wanted || self.has_one_shard || !self.random().chance(BURST_PERCENT) {
             return None;
         }
         let key = theme.own_key(caller).unwrap_or_else(|| self.random().position(theme.used_keys));
-        let names = match theme.types[key] {
-            "string" => ["getset", "getset", "getset", "append"],
-            "list" => ["rpush", "lmove", "lmove", "rpush"],
+        let names: &[&str] = match theme.types[key] {
+            "string" => &["getset", "getset", "getset", "append", "setbit", "setbit", "setbit"],
+            "list" => &["rpush", "lmove", "lmove", "rpush"],
             _ => return None,
         };
-        let steps = names.map(|name| self.named_step(theme, name, key, false));
-        Some(steps.map(|step| Call::Single(Item::Command(step))).into())
+        let steps = names.iter().map(|name| self.named_step(theme, name, key, false));
+        Some(steps.map(|step| Call::Single(Item::Command(step))).collect())
     }
 
     /// Now and then, a long pipeline of one script on an undeclared key. A node sends such calls in
