@@ -365,8 +365,8 @@ impl Composer {
     }
 
     /// Now and then, a pipeline of writes with long replies on one key. If these writes wait for a
-    /// lock, their shard must postpone the later ones when the lock ends. A string then gets a run of
-    /// writes in place, which share the hashing of a block.
+    /// lock, their shard must postpone the later ones when the lock ends. A string then gets a run
+    /// of writes in place, which share the hashing of a block.
     pub(crate) fn burst(&mut self, caller: Caller, theme: &Theme) -> Option<Vec<Call>> {
         let is_wanted = caller.role == Role::Default && self.arguments.has_long_values;
         if !is_wanted || self.has_one_shard || !self.random().chance(BURST_PERCENT) {
